@@ -1,0 +1,78 @@
+"""Faults in changes and recoveries of the quorum that are known and not mended. Each test states the right outcome."""
+
+import asyncio
+
+import pytest
+
+from ottla.client.client import connect
+from tests.simulation.invariants import check_equal_logs
+from tests.simulation.recovery import Operator
+from tests.simulation.world import CLIENT, SimulatedCluster, seeded
+
+from .cluster import World
+from .consensus.test_voter_changes import change, grown, set_of
+from .controller.test_quorum_keeper import members, then
+from .whole_nodes import live
+
+pytestmark = pytest.mark.xfail(strict=True, raises=AssertionError, reason="an open fault")
+DEAD = {"silent_s": 400.0, "behind": None}
+
+
+def test_one_spare_node_replaces_one_of_two_dead_voters() -> None:
+    known, voters = members(1, 2, 3, 4, 5, 6, n4=DEAD, n5=DEAD), (1, 2, 3, 4, 5)
+    while (following := then(voters, known)) is not None:
+        voters = following
+    assert len(voters) == 5
+    assert 6 in voters
+
+
+def test_a_learner_that_has_fallen_silent_gets_no_vote() -> None:
+    world, leader = grown()
+    world.crash(3, power=True)
+    world.run(3, 0.05)
+    change(leader, set_of(1, 2))
+    world.run(0.5)
+    assert change(leader, set_of(1, 2, 3)) is not None
+
+
+def test_a_new_leader_does_not_count_on_a_voter_that_it_has_never_heard() -> None:
+    world = World(1, 3)
+    dead = world.run_to_leader().id
+    world.crash(dead, power=True)
+    heir = world.run_to_leader()
+    assert "OTTLA-QUORUM-UNSAFE" in str(change(heir, set_of(heir.id, dead)))
+
+
+def test_a_partition_that_is_added_before_and_after_a_recovery_has_equal_replicas() -> None:
+    """Node 1 is down while a topic grows. The quorum is recovered from it, and the topic grows again."""
+
+    async def create(servers: list[str]) -> None:
+        async with connect(servers) as client:
+            await client.admin.create_topic("t", partitions=1, replication=3)
+
+    async def grow_and_write(servers: list[str], values: list[bytes]) -> None:
+        async with connect(servers) as client, client.producer(acks=1) as producer:
+            await client.admin.grow_topic("t", 2)
+            for value in values:
+                await producer.send("t", value, partition=1)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        spawn = cluster.loop.spawn
+        cluster.start_all()
+        await cluster.until_ready()
+        await spawn(CLIENT, create(cluster.servers))
+        cluster.kill("b1")
+        await asyncio.sleep(5)
+        await spawn(CLIENT, grow_and_write(cluster.servers[1:], [b"old"] * 3))
+        await asyncio.sleep(1)
+        cluster.kill("b2")
+        cluster.kill("b3")
+        await spawn(CLIENT, Operator(cluster, "b1", seeded(1, "operator"), "").recover())
+        await spawn(CLIENT, grow_and_write(cluster.servers[:1], [b"new"] * 5))
+        cluster.start_all()
+        await asyncio.sleep(5)
+        await cluster.until(cluster.in_sync, "whole again")
+        await asyncio.sleep(2)
+        check_equal_logs(cluster)
+
+    live(1, story)
