@@ -2,7 +2,7 @@
 
 Product code has its own ways to them. This is for aiohttp and the standard library: ``time.*`` (also where a module has
 copied the function's name), ``random``, ``os.urandom``, ``uuid.uuid4``, aiohttp's WebSocket masks and the happy
-eyeballs, which open real sockets.
+eyeballs, which open real sockets. The ports of nodes accept on real sockets, too, so they get the loop's server here.
 """
 
 import logging
@@ -23,6 +23,7 @@ from aiohttp._websocket.writer import WebSocketWriter
 
 from ottla.broker.kafka.codec import entities
 from ottla.client.cluster import connection
+from ottla.wire.port import Port
 
 from .loop import PROCESS, SimulatedLoop
 from .network import FakeSocket
@@ -51,6 +52,7 @@ def simulated_world(loop: SimulatedLoop, seed: int, skew_s: Callable[[str], floa
         stack.enter_context(mock.patch.object(uuid, "uuid4", uuid4))
         stack.enter_context(mock.patch.object(aiohttp.connector, "aiohappyeyeballs", _one_address_at_a_time()))
         stack.enter_context(_seeded_masks(generator))
+        stack.enter_context(_ports_on(loop))
         stack.enter_context(mock.patch.object(entities, "_loaded", set()))  # a thread loads each at its first use
         stack.enter_context(mock.patch.object(connection, "PROGRAM", "simulated"))  # otherwise its name is in the trace
         stack.enter_context(_logs_into(loop))
@@ -109,6 +111,24 @@ def _one_address_at_a_time() -> SimpleNamespace:
         pop_addr_infos_interleave=lambda addr_infos, interleave=None: addr_infos.pop(0),
         remove_addr_infos=lambda addr_infos, address: addr_infos.clear(),
     )
+
+
+@contextmanager
+def _ports_on(loop: SimulatedLoop) -> Iterator[None]:
+    """Let ports listen on the simulated network, which has no file descriptors."""
+    close = Port.close
+
+    async def listen(port: Any, host: str, number: int) -> int:
+        port.simulated = await loop.create_server(port._protocol, host, number)
+        return int(port.simulated.address[1])
+
+    def end(port: Any) -> None:
+        if hasattr(port, "simulated"):
+            port.simulated.close()
+        close(port)
+
+    with mock.patch.multiple(Port, open=listen, close=end):
+        yield
 
 
 @contextmanager
