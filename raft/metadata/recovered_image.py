@@ -13,6 +13,7 @@ from .image import ANY_REPLICA, Broker, MetadataImage, Partition, Topic
 EPOCHS_LEAP = 1_000
 NODE_IDS_LEAP = 1_000
 PRODUCER_IDS_LEAP = 2**32
+_RECOVERY_AT = "recovery at "
 
 
 def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
@@ -27,8 +28,16 @@ def recovered_image(image: MetadataImage, index: int) -> MetadataImage:
         topics={name: _leaderless(topic) for name, topic in image.topics.items()},
         next_producer_id=image.next_producer_id + PRODUCER_IDS_LEAP,
         results={},  # they belong to broker epochs that are over
-        node_ids={**image.node_ids, DirectoryId(f"recovery at {index}"): _highest_id(image)},
+        node_ids={**image.node_ids, DirectoryId(f"{_RECOVERY_AT}{index}"): _highest_id(image)},
     )
+
+
+def first_epoch(image: MetadataImage) -> int:
+    """Return the epoch with which an added partition begins.
+
+    A lost quorum may have added the same partition. Nodes that return with its records must see that they differ.
+    """
+    return EPOCHS_LEAP * sum(name.startswith(_RECOVERY_AT) for name in image.node_ids)
 
 
 def _silenced(broker: Broker, index: int) -> Broker:

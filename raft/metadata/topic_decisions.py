@@ -17,6 +17,7 @@ from .decision import Context, Decision, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .image import MetadataImage, Partition, Topic
 from .placement import count_machines, load_of, place, why_together
+from .recovered_image import first_epoch
 from .replica_index import ReplicaIndex
 from .results import Done, PartitionCreation, TopicCreation
 from .topic_rules import (
@@ -80,7 +81,7 @@ def create_partitions(context: Context, body: CreatePartitions) -> Decision:
         replicas = body.assignments
     else:
         replicas = _placed_more(context, topic, body)
-    added = _new_partitions(image, replicas)
+    added = _new_partitions(image, replicas, first_epoch(image))
     return Decision([PartitionsAdded(topic.topic_id, added)], PartitionCreation(topic.topic_id, body.new_count))
 
 
@@ -196,7 +197,7 @@ def _nobody_active() -> Decision:
     return refuse("INVALID_REPLICATION_FACTOR", "all brokers are fenced or draining; try again when one is back")
 
 
-def _new_partitions(image: MetadataImage, assignments: _Replicas) -> tuple[Partition, ...]:
+def _new_partitions(image: MetadataImage, assignments: _Replicas, epoch: int = 0) -> tuple[Partition, ...]:
     made: dict[tuple[BrokerId, ...], Partition] = {}  # equal partitions share one object
     for replicas in assignments:
         if replicas in made:
@@ -204,7 +205,7 @@ def _new_partitions(image: MetadataImage, assignments: _Replicas) -> tuple[Parti
         isr = tuple(replica for replica in replicas if image.brokers[replica].active)
         assert isr
         leader = next((member for member in isr if image.brokers[member].willing), isr[0])
-        made[replicas] = Partition(replicas, isr, (), None, leader, LeaderEpoch(0), PartitionEpoch(0))
+        made[replicas] = Partition(replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch))
     return tuple(made[replicas] for replicas in assignments)
 
 
