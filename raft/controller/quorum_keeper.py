@@ -2,9 +2,11 @@
 
 The controller asks at each pass and takes one step. A new controller continues where the old one ended, because each
 answer depends on the present state only. The number of voters rises by itself, and never falls: of three voters that
-die one after another, without a node that could replace them, all remain.
+die one after another, without a node that could replace them, all remain. If voters share a rack while another
+rack has none, a node there gets a vote, and then one of them loses its own.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
@@ -76,26 +78,36 @@ def next_step(
     count = len(voters) - len(removed)
     places = {member.place for member in members.values() if member.eligible or member.node_id in voters}
     wanted = wish.voters or wanted_voters(len(places))
-    if wish.voters is None and not wish.may_shrink:
+    crowded = _crowded(voters, members, leader)
+    is_exchanging = count == wanted + 1 > 2 and crowded is not None
+    if wish.voters is None and not wish.may_shrink and not is_exchanging:
         wanted = max(wanted, count + (count + 1) % 2)
     lacking = max(0, wanted - count) + len(silent)
     spare = _best([node_id for node_id in voters if node_id not in (*removed, *silent)], voters, members, lacking)
+    if count == wanted and not lacking and crowded is not None:
+        spare = _of_another_rack(voters, members)
     learners = {member.node_id: member.endpoint for member in spare[:LEARNERS_MAX]}
-    ready = [m for m in spare[:LEARNERS_MAX] if m.behind is not None and m.behind <= ready_behind]
+    ready = [m for m in spare[:LEARNERS_MAX] if m.is_heard and m.behind is not None and m.behind <= ready_behind]
     if removed and len(voters) > 1:
         return _without(voters, removed[0], leader, learners, "it was decommissioned")
     moved = next((m for m in members.values() if _has_moved(voters, m)), None)
     if moved is not None:
         return Step(learners, voters.with_voter(moved.node_id, moved.endpoint), f"n{moved.node_id} has a new address")
-    if silent and ready and count > 2:
+    # A ready learner first takes a vote that is free. Otherwise two silent voters would leave for one newcomer.
+    if silent and ready and count > 2 and (count % 2 or count >= wanted):
         return _without(voters, silent[0], leader, learners, f"it is silent, and n{ready[0].node_id} replaces it")
     # An odd number of voters tolerates as many failures as the next even one. So two of them come together.
     needed = 1 if len(voters) % 2 == 0 else 2
     if count < wanted and len(ready) >= needed:
         best = ready[0]
         return Step(learners, voters.with_voter(best.node_id, best.endpoint), f"n{best.node_id} becomes a voter")
+    if count == wanted and ready and not silent:
+        best = ready[0]
+        why = f"n{best.node_id} becomes a voter, because rack {best.rack} has none"
+        return Step(learners, voters.with_voter(best.node_id, best.endpoint), why)
     if count > wanted and not silent:
-        last = max(node_id for node_id in voters if node_id != leader)
+        unheard = (node_id for node_id in voters if node_id in members and not members[node_id].is_heard)
+        last = max(unheard, default=None) or crowded or max(node_id for node_id in voters if node_id != leader)
         return _without(voters, last, leader, learners, f"{wanted} suit the cluster")
     return Step(learners)
 
@@ -137,6 +149,24 @@ def _best(staying: Iterable[int], voters: VoterSet, members: Mapping[int, Member
         chosen.append(best)
         racks |= _racks([best])
     return chosen
+
+
+def _crowded(voters: VoterSet, members: Mapping[int, Member], leader: int) -> int | None:
+    """Return a voter of the rack with the most voters, if that has several and the members are in several racks."""
+    racks = Counter(members[node_id].rack for node_id in voters if node_id in members)
+    del racks[None]
+    if max(racks.values(), default=0) < 2 or len(_racks(members.values())) < 2:
+        return None
+    others = (members[node_id] for node_id in voters if node_id != leader and node_id in members)
+    return max(others, key=lambda member: (racks[member.rack], member.node_id)).node_id
+
+
+def _of_another_rack(voters: VoterSet, members: Mapping[int, Member]) -> list[Member]:
+    """Return a member whose rack has no voter, if all voters answer. With its vote, one more rack has one."""
+    if not all(node_id in members and members[node_id].is_heard for node_id in voters):
+        return []
+    racks = _racks(members[node_id] for node_id in voters)
+    return [m for m in _best(voters, voters, members, 1) if m.rack is not None and m.rack not in racks]
 
 
 def _racks(members: Iterable[Member]) -> set[str]:
