@@ -180,6 +180,14 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "PORT-IN-USE": ("Another process has the port.", "Stop it, or use `--http`, `--kafka` (`--base-...` for `dev`)."),
     "PROGRAM-FAILED": ("A streams application's file raised an error.", "Correct the line that the message names."),
     "PYSYNCOBJ-CHANGED": ("PySyncObj is not the release that Ottla needs.", "Install Ottla again."),
+    "DIRECTORY-COPIED": (
+        "Two processes run on [copies of one data directory](operations.md#a-copied-disk), so neither votes.",
+        "Stop the one on the copy.",
+    ),
+    "LOG-WENT-BACK": (
+        "A voter lacks entries that it has acknowledged. It [gets them again](operations.md#a-copied-disk).",
+        "If nobody restored an old copy of its disk, replace the disk.",
+    ),
     "QUORUM-UNSAFE": (
         "Too few of the new voters answer, so no vote is given or taken.",
         "Start the silent nodes.",

@@ -1,6 +1,7 @@
 """A node's part in the metadata quorum: state machine, Raft (voter or observer), and the controller."""
 
 import asyncio
+import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -14,7 +15,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.group_fields import INTERNAL_TOPICS
 from ottla.raft.consensus.applied_index import AppliedIndex
 from ottla.raft.consensus.compaction import CompactionSettings
-from ottla.raft.consensus.recovery import takes_part
+from ottla.raft.consensus.recovery import has_gone_back, takes_part
 from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
 from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
 from ottla.raft.controller.controller import Controller, ControllerSettings
@@ -40,7 +41,7 @@ from ottla.raft.peers.handshake import PeerIdentity
 
 from ..concurrency.environment import Doors
 from ..config import Settings
-from ..control.controller_channel import ControllerChannel, Link, LinkLost, LocalLink
+from ..control.controller_channel import ControllerChannel, ControllerUnavailable, Link, LinkLost, LocalLink
 from ..control.node_streams import ControlLink, Dialer
 from ..control.probe import probe
 
@@ -106,6 +107,8 @@ class QuorumParts(ABC):
             make_observer=lambda applied, place, contacts: self._make_observer(
                 local, secret, on_fatal, applied, place, contacts or known
             ),
+            catch_up=self._apply_new_entry,
+            went_back=has_gone_back(self._raft, doors.storage),
             changed=self._remember_voters,
             on_fatal=on_fatal,
         )
@@ -320,6 +323,12 @@ class QuorumParts(ABC):
     def cluster_level(self) -> int:
         """Return the cluster's level. After a restart the sealed directory knows it before the metadata do."""
         return max(self.seal.level, self.machine.image.feature_level)
+
+    async def _apply_new_entry(self) -> None:
+        """Have the quorum commit an entry, and wait until this node has applied it, without a time limit."""
+        while True:
+            with contextlib.suppress(ControllerUnavailable):
+                return await self.wait_applied(await self.channel.barrier(LONG_WAIT_S))
 
     async def wait_applied(self, index: int) -> None:
         """Wait until this node has applied the metadata up to ``index``, without a time limit."""

@@ -101,6 +101,8 @@ class RunRegistration:
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
+        # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
+        last = None if parts.quorum.went_back else self._record
         return RegisterBroker3(
             broker_id=parts.node_id,
             incarnation_id=self._local.incarnation,
@@ -112,7 +114,7 @@ class RunRegistration:
             damaged=tuple(sorted(damaged))[:MAX_DAMAGED],
             offline=tuple(offline),
             intact=tuple(intact[:MAX_INTACT]) if unclean and not too_many else (),
-            previous_broker_epoch=self._record.broker_epoch if self._record is not None else None,
+            previous_broker_epoch=None if last is None else last.broker_epoch,
             listeners=tuple(listeners),
         )
 

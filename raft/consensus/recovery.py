@@ -11,6 +11,8 @@ from .wal_format import WalDamaged
 
 _LEFT = "left"
 """An empty file in a Raft directory whose node has become an observer."""
+_WENT_BACK = "went-back"
+"""An empty file in a Raft directory whose log lacks entries that its node has acknowledged."""
 
 
 def takes_part(directory: Path, storage: Storage, *, is_founder: bool) -> bool:
@@ -19,15 +21,21 @@ def takes_part(directory: Path, storage: Storage, *, is_founder: bool) -> bool:
     A learner counts, too: the record with its vote may be in its log, and a candidate may need its answer.
     """
     has_log = storage.exists(directory / "wal") or is_founder
-    return has_log and not storage.exists(directory / _LEFT)
+    return has_log and not storage.exists(directory / _LEFT) and not has_gone_back(directory, storage)
 
 
-def note_seat(directory: Path, storage: Storage, *, takes_part: bool) -> None:
+def has_gone_back(directory: Path, storage: Storage) -> bool:
+    """Return whether a node was found to lack acknowledged entries, and has not got them again. Blocks."""
+    return storage.exists(directory / _WENT_BACK)
+
+
+def note_seat(directory: Path, storage: Storage, *, takes_part: bool, went_back: bool = False) -> None:
     """Note durably whether the node has a seat. Blocks. Raises OSError."""
     if takes_part:
         storage.remove(directory / _LEFT)
+        storage.remove(directory / _WENT_BACK)
     else:
-        storage.open(directory / _LEFT, create=True).close()
+        storage.open(directory / (_WENT_BACK if went_back else _LEFT), create=True).close()
     storage.sync_directory(directory)
 
 

@@ -142,9 +142,11 @@ class SnapshotKeeper:
         await self._save(await self._in_steps(_encode(meta, captured)))
         await self._run_blocking(lambda: note_seat(self._directory, self._storage, takes_part=True))
 
-    async def leave(self) -> None:
+    async def leave(self, *, went_back: bool) -> None:
         """Note durably that this node takes no part any more. Its log stays, because its term and vote still count."""
-        await self._run_blocking(lambda: note_seat(self._directory, self._storage, takes_part=False))
+        await self._run_blocking(
+            lambda: note_seat(self._directory, self._storage, takes_part=False, went_back=went_back)
+        )
 
     def _begin_log(self, term: int) -> None:
         """Create the log if there is none, and reach the term of the entry after which it is to continue."""

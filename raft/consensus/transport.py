@@ -14,6 +14,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 import aiohttp
@@ -25,7 +26,16 @@ from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import Stream
 from ottla.wire.upgrade import accept_stream, open_stream
 
-from ..peers.handshake import OTHER_GENERATION, HandshakeRefused, PeerIdentity, accept, introduce
+from ..peers.copied_directories import Acknowledged, Twins
+from ..peers.handshake import (
+    DIRECTORY_COPIED,
+    LOG_WENT_BACK,
+    OTHER_GENERATION,
+    HandshakeRefused,
+    PeerIdentity,
+    accept,
+    introduce,
+)
 from ..peers.session import PeerSession
 from .barrier import BarrierTransport
 from .codec import MAX_MESSAGE_BYTES, MalformedMessage, Message, decode
@@ -68,6 +78,10 @@ class RaftTransport(BarrierTransport):
     handshake: a new leader may be among them. If a node cannot be reached where the log says, it is tried where it was
     seen last. ``addresses`` has all nodes to which this one connects. ``refused`` is called when a handshake fails
     because the two nodes follow different generations of the quorum.
+
+    A leader's handshake reminds each voter of its last acknowledgement, which ``acknowledged_by`` returns. The voter
+    refuses the stream if it ``has_forgotten`` that. Two processes that run as one node are
+    both refused.
     """
 
     def __init__(
@@ -79,8 +93,13 @@ class RaftTransport(BarrierTransport):
         wake: Callable[[], None],
         cluster_level: Callable[[], int] = lambda: 1,
         refused: Callable[[], None] = lambda: None,
+        acknowledged_by: Callable[[int], Acknowledged | None] = lambda node_id: None,
+        has_forgotten: Callable[[Acknowledged], bool] = lambda acknowledged: False,
     ) -> None:
         super().__init__()
+        self._acknowledged_by = acknowledged_by
+        self._has_forgotten = has_forgotten
+        self._twins = Twins()
         self._refused = refused
         self._cluster_level = cluster_level
         self._local = local
@@ -238,6 +257,7 @@ class RaftTransport(BarrierTransport):
                 directories=None if peer.directory_id is None else {node_id: peer.directory_id},
                 cluster_level=self._cluster_level(),
                 certificate=stream.server_certificate,
+                acknowledged=self._acknowledged_by(node_id),
             )
             self.refusals.pop(node_id, None)
             over = link.open(stream)
@@ -269,6 +289,7 @@ class RaftTransport(BarrierTransport):
                 admits_others=True,
                 cluster_level=self._cluster_level(),
                 certificate=stream.server_certificate,
+                admit=partial(self._admit, asyncio.get_running_loop().time()),
             )
         except (HandshakeRefused, ConnectionError) as refused:
             log.warning("refused a Raft stream from %s: %s", request.remote, refused)
@@ -278,10 +299,8 @@ class RaftTransport(BarrierTransport):
             await stream.close()
             return response
         self._links[peer.node_id].met.set()
-        old, self._inbound[peer.node_id] = self._inbound.get(peer.node_id), stream
-        if old is not None:
-            closing = asyncio.create_task(old.close())  # from here on, frames of the old stream are ignored
-            closing.add_done_callback(lambda task: task.cancelled() or task.exception())
+        self._end_inbound(peer.node_id)
+        self._inbound[peer.node_id] = stream
         try:
             await self._receive(peer.node_id, stream)
         finally:
@@ -291,6 +310,30 @@ class RaftTransport(BarrierTransport):
                     self._connect()
             await stream.close()
         return response
+
+    def _admit(self, began: float, peer: PeerIdentity, acknowledged: Acknowledged | None) -> None:
+        if self._twins.has_twin(peer.node_id, peer.incarnation, began, asyncio.get_running_loop().time()):
+            self._end_inbound(peer.node_id)
+            if self._guests.pop(peer.node_id, None) is not None:
+                self._connect()
+            raise HandshakeRefused(
+                DIRECTORY_COPIED,
+                f"two processes run as node {peer.node_id}, on copies of one data directory; one is at "
+                f"{peer.host}:{peer.port}. Neither votes until you stop the one on the copy.",
+            )
+        if acknowledged is not None and self._has_forgotten(acknowledged):
+            raise HandshakeRefused(
+                LOG_WENT_BACK,
+                f"node {self._local.node_id} lacks entries that it has acknowledged. It runs on an old copy of its "
+                "disk, or the disk has lost synced data. It does not vote until it has the entries again.",
+            )
+
+    def _end_inbound(self, node_id: int) -> None:
+        """Close a node's stream. From here on, its frames are ignored."""
+        old = self._inbound.pop(node_id, None)
+        if old is not None:
+            closing = asyncio.create_task(old.close())
+            closing.add_done_callback(lambda task: task.cancelled() or task.exception())
 
     def _welcome(self, peer: PeerIdentity) -> bool:
         """Return whether messages of this node can be answered. The log of a voter that was away may not name it."""

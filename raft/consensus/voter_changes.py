@@ -12,11 +12,12 @@ from typing import Any
 
 from pysyncobj.node import Node
 
+from ..peers.copied_directories import Acknowledged
 from .compaction import Compaction
 from .pysyncobj_core import Applied
 from .replication import Progress
 from .voter_set import VOTERS, Endpoint, VoterSet
-from .wal import WalFull
+from .wal import EntryId, WalFull
 
 LEARNERS_MAX = 2
 BEHIND_MAX = 100
@@ -64,11 +65,30 @@ class VoterChanges(Compaction):
             return None
         return int(self._wal.last_index - progress.match)
 
+    def acknowledged_by(self, node_id: int) -> Acknowledged | None:
+        """Return the last entry that a voter or learner has acknowledged to this leader."""
+        progress = self._progress.get(Node(node_id))
+        if not self.is_leader or progress is None or not progress.match:
+            return None
+        if progress.match < self._wal.base_index:
+            return Acknowledged(self.term, 1, 0)  # its term is forgotten here; every log begins with this entry
+        return Acknowledged(self.term, progress.match, self._wal.term_at(progress.match))
+
+    def has_forgotten(self, acknowledged: Acknowledged) -> bool:
+        """Return whether this node lacks an entry that it has acknowledged. A later term may have replaced it."""
+        term, index, entry_term = acknowledged
+        if self.term != term:
+            return self.term < term
+        return index > self._wal.base_index and not self._wal.holds(EntryId(index, entry_term))
+
     def answering(self) -> set[int]:
-        """Return the voters and learners that have answered this leader lately, and itself."""
+        """Return the voters and learners that have answered this leader lately, and itself.
+
+        A new leader waits for each voter as if it had just answered. Here only those count that have accepted an entry.
+        """
         patience = self._timing.election_max_s + self._timing.heartbeat_s
         now = self._clock.monotonic()
-        heard = (node.id for node, known in self._progress.items() if now - known.responded_at <= patience)
+        heard = (node.id for node, each in self._progress.items() if each.match and now - each.responded_at <= patience)
         return {self.selfNode.id, *heard} if self.is_leader else set()
 
     def change_voters(self, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
@@ -98,11 +118,13 @@ class VoterChanges(Compaction):
         why = self.voters.why_not_next(wanted)
         if why is not None:
             return why
+        answering = self.answering()
         for node_id in wanted.keys() - self.voters.keys():
             missing = self.behind(node_id)
             if missing is None or missing > BEHIND_MAX:
                 return f"n{node_id} does not have the log yet"
-        answering = self.answering()
+            if node_id not in answering:
+                return f"n{node_id} does not answer"
         if not wanted.is_majority(answering):
             silent = ", ".join(f"n{node_id}" for node_id in wanted if node_id not in answering)
             return f"OTTLA-QUORUM-UNSAFE: too few of the new voters answer; {silent} are silent"

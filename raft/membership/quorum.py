@@ -38,6 +38,7 @@ from ..consensus.transport import RAFT_PATH, Connected, RaftTransport
 from ..consensus.voter_set import Endpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WriteAheadLog
 from ..consensus.wal_format import MAX_COMMAND_BYTES
+from ..peers.copied_directories import Acknowledged
 from ..peers.handshake import PeerIdentity
 from ..peers.session import PeerSession, PeerTls
 from .committed_tail import TAIL_PATH, TailAnswer, View, answer_tail
@@ -94,7 +95,18 @@ class MetadataQuorum:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         others = {node_id: endpoint for node_id, endpoint in voters.items() if node_id != local.node_id}
-        self._transport = RaftTransport(local, others, secret, chance, self._wake, cluster_level, refused)
+        self._transport = RaftTransport(
+            local,
+            others,
+            secret,
+            chance,
+            self._wake,
+            cluster_level,
+            refused,
+            self._acknowledged_by,
+            self._has_forgotten,
+        )
+        self.on_went_back: Callable[[], None] = lambda: None  # called if this node lacks entries that it acknowledged
         self._keeper = SnapshotKeeper(
             cluster_id=local.cluster_id,
             founders=self._founders,
@@ -161,9 +173,9 @@ class MetadataQuorum:
         """
         await self._keeper.seed(place, voters)
 
-    async def leave(self) -> None:
+    async def leave(self, *, went_back: bool = False) -> None:
         """Take no part after the next start. Call this after ``stop``. Raises OSError."""
-        await self._keeper.leave()
+        await self._keeper.leave(went_back=went_back)
 
     @property
     def place(self) -> Place:
@@ -219,6 +231,15 @@ class MetadataQuorum:
             return None
         core, view = self._core, View(self.leader_id or 0, self.term)
         return answer_tail(self._wal, core.applied_index, core.newest_snapshot, view, after)
+
+    def _acknowledged_by(self, node_id: int) -> Acknowledged | None:
+        return None if self._core is None or self._ended else self._core.acknowledged_by(node_id)
+
+    def _has_forgotten(self, acknowledged: Acknowledged) -> bool:
+        has_forgotten = self._core is not None and not self._ended and self._core.has_forgotten(acknowledged)
+        if has_forgotten:
+            self.on_went_back()
+        return has_forgotten
 
     async def _hand_over(self) -> None:
         assert self._core is not None

@@ -6,6 +6,8 @@ runs. The new one continues with the state after the last applied entry, and not
 - An observer that takes part is a learner at first. It becomes a voter with a record in the log.
 - A voter that was removed never gets the record of its removal. It learns of it from the controller, or, if it finds no
   controller any more, from the committed entries of the voters that it knows.
+- A voter that lacks entries which it has acknowledged may have forgotten votes, too. It observes until the other voters
+  have committed a new entry without it. Then it has all that it promised, and no older election can still be won.
 """
 
 import asyncio
@@ -50,7 +52,8 @@ class Seat:
 
     ``votes`` says whether the node begins as a voter. ``changed`` is called with the voters at the last applied entry,
     at the start and when they change. ``on_fatal`` is called if an exchange fails because of a bug, since the node then
-    has no seat at all.
+    has no seat at all. ``went_back`` says whether the last run lacked acknowledged entries. ``catch_up`` waits until
+    this node has applied an entry that was appended after the call.
     """
 
     def __init__(
@@ -61,10 +64,15 @@ class Seat:
         votes: bool,
         make_voter: MakeVoter,
         make_observer: MakeObserver,
+        catch_up: Callable[[], Awaitable[None]],
+        went_back: bool = False,
         changed: Callable[[VoterRecord], None] = lambda record: None,
         on_fatal: Callable[[BaseException], None] = lambda error: None,
     ) -> None:
         self._on_fatal = on_fatal
+        self._catch_up = catch_up
+        self.went_back = went_back  # stays True for this run, because the node's other data are as old
+        self._lacks_entries = went_back
         self._node_id = node_id
         self._clock = clock
         self._make_voter = make_voter
@@ -120,8 +128,14 @@ class Seat:
             self.wanted(takes_part=True)  # the others may need this node's vote before there is a controller again
 
     def _listen_to_voters(self) -> None:
-        if not isinstance(self._now, MetadataQuorum):
+        if isinstance(self._now, MetadataQuorum):
+            self._now.on_went_back = self._note_went_back
+        else:
             self._now.on_courted = self._courted
+
+    def _note_went_back(self) -> None:
+        self.went_back = self._lacks_entries = True
+        self.leave()
 
     def _courted(self) -> None:
         """Take part if the quorum has no leader, and a voter takes this node for another one.
@@ -185,6 +199,9 @@ class Seat:
     async def _take_part(self) -> None:
         """Become a learner."""
         observer = self._now
+        if self._lacks_entries:
+            log.warning("this node's log went back, so it waits until the other voters have committed a new entry")
+            await self._catch_up()
         with self._applied.exchanged():
             await observer.stop()
             place = observer.place
@@ -198,7 +215,8 @@ class Seat:
                 await voter.stop()
                 await self._continue_as_observer(place)
                 return
-            self._now = voter
+            self._now, self._lacks_entries = voter, False
+            self._listen_to_voters()
         log.info("this node gets the quorum's log, and may become a voter")
 
     async def _observe(self, contacts: VoterRecord | None) -> None:
@@ -207,7 +225,7 @@ class Seat:
         with self._applied.exchanged():
             await voter.stop()
             try:
-                await voter.leave()
+                await voter.leave(went_back=self._lacks_entries)
             except OSError as problem:  # after a restart, this node would leave again
                 log.warning("the disk does not note that this node left the quorum: %s", problem)
             newest = voter.newest_voters

@@ -21,13 +21,14 @@ WebSocket.
 import asyncio
 import hashlib
 import hmac
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
 from ottla.log.environment.chance import Chance
 
+from .copied_directories import Acknowledged
 from .generation import why_strangers
 from .levels import FIRST, KNOWN, Levels
 from .proved import has_proved
@@ -43,6 +44,8 @@ WRONG_DIRECTORY = "OTTLA-WRONG-DIRECTORY"
 WRONG_LEVEL = "OTTLA-WRONG-LEVEL"
 WRONG_CERTIFICATE = "OTTLA-WRONG-CERTIFICATE"
 BAD_HANDSHAKE = "OTTLA-BAD-HANDSHAKE"
+LOG_WENT_BACK = "OTTLA-LOG-WENT-BACK"
+DIRECTORY_COPIED = "OTTLA-DIRECTORY-COPIED"
 
 MAX_FRAME_BYTES = 4096
 NONCE_BYTES = 32
@@ -105,6 +108,7 @@ class _Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True):
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
     levels: Levels = FIRST  # the first release does not send this field, and ignores it
     certificate: bytes = b""  # SHA-256 of the server's certificate as this side sees it; b"" without TLS
+    acknowledged: Acknowledged | None = None  # by the other side, to this leader of the quorum
 
 
 class _Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -163,7 +167,12 @@ def _check_proof(secret: bytes | None, role: bytes, introducer: bytes, acceptor:
 
 
 def _make_hello(
-    local: PeerIdentity, purpose: Purpose, secret: bytes | None, chance: Chance, certificate: bytes
+    local: PeerIdentity,
+    purpose: Purpose,
+    secret: bytes | None,
+    chance: Chance,
+    certificate: bytes,
+    acknowledged: Acknowledged | None = None,
 ) -> bytes:
     return _ENCODE(
         _Hello(
@@ -174,6 +183,7 @@ def _make_hello(
             nonce=chance.token_bytes(NONCE_BYTES),
             levels=KNOWN,
             certificate=certificate,
+            acknowledged=acknowledged,
         )
     )
 
@@ -267,6 +277,7 @@ class Acceptance:
         self._theirs = self._mine = b""
         self.peer: PeerIdentity | None = None  # proved only once ``proof`` has returned
         self.purpose: Purpose | None = None
+        self.acknowledged: Acknowledged | None = None
 
     def hello(self, data: bytes) -> bytes:
         """Process the peer's Hello and return the Answer to send. Raises HandshakeRefused."""
@@ -274,7 +285,7 @@ class Acceptance:
         _check_hello(hello, self._local, self._purpose, self._secret, self._certificate)
         _check_directory(hello.identity, self._directories, admits_others=self._admits_others, retired=self._retired)
         _check_levels(hello, self._cluster_level)
-        self.peer, self.purpose = hello.identity, hello.purpose
+        self.peer, self.purpose, self.acknowledged = hello.identity, hello.purpose, hello.acknowledged
         self._theirs, self._mine = data, self._hello(hello.purpose)
         return _ENCODE(_Answer(self._mine, _prove(self._secret, b"acceptor", self._theirs, self._mine)))
 
@@ -293,7 +304,7 @@ class Introduction:
 
     ``expected`` is the node id that the peer must have, and ``directories`` has the data directory of each node. A peer
     whose release does not know ``cluster_level`` is refused. ``certificate`` is the SHA-256 of the server's certificate
-    on this connection, or b"" without TLS.
+    on this connection, or b"" without TLS. ``acknowledged`` reminds a voter of its last answer to this leader.
     """
 
     def __init__(
@@ -307,6 +318,7 @@ class Introduction:
         directories: Mapping[int, str] | None = None,
         cluster_level: int = 1,
         certificate: bytes = b"",
+        acknowledged: Acknowledged | None = None,
     ) -> None:
         self._certificate = certificate
         self._local = local
@@ -315,7 +327,7 @@ class Introduction:
         self._secret = secret
         self._expected = expected
         self._directories = directories
-        self._mine = _make_hello(local, purpose, secret, chance, certificate)
+        self._mine = _make_hello(local, purpose, secret, chance, certificate, acknowledged)
         self.peer: PeerIdentity | None = None
 
     def hello(self) -> bytes:
@@ -357,9 +369,11 @@ async def accept(
     retired: Container[str] = (),
     cluster_level: int = 1,
     certificate: bytes = b"",
+    admit: Callable[[PeerIdentity, Acknowledged | None], None] = lambda peer, acknowledged: None,
 ) -> PeerIdentity:
     """Run the accepting side of a handshake on ``ws`` and return the peer's identity.
 
+    ``admit`` is called when the peer has proved its Hello, and may still refuse it.
     Raises HandshakeRefused, after sending the refusal and closing the connection.
     """
     core = Acceptance(
@@ -377,8 +391,9 @@ async def accept(
         await ws.send_bytes(core.hello(await _receive(ws)))
         welcome = core.proof(await _receive(ws))
         has_proved()
-        await ws.send_bytes(welcome)
         assert core.peer is not None
+        admit(core.peer, core.acknowledged)
+        await ws.send_bytes(welcome)
         return core.peer
 
 
@@ -394,6 +409,7 @@ async def introduce(
     directories: Mapping[int, str] | None = None,
     cluster_level: int = 1,
     certificate: bytes = b"",
+    acknowledged: Acknowledged | None = None,
 ) -> PeerIdentity:
     """Run the connecting side of a handshake on ``ws`` and return the peer's identity.
 
@@ -408,6 +424,7 @@ async def introduce(
         directories=directories,
         cluster_level=cluster_level,
         certificate=certificate,
+        acknowledged=acknowledged,
     )
     async with _Refusing(ws, timeout_s):
         await ws.send_bytes(core.hello())

@@ -31,7 +31,13 @@ def seat_of(errors: list[BaseException]) -> Seat:
         return Observer()
 
     return Seat(
-        2, SystemClock(), votes=False, make_voter=make_voter, make_observer=make_observer, on_fatal=errors.append
+        2,
+        SystemClock(),
+        votes=False,
+        make_voter=make_voter,
+        make_observer=make_observer,
+        catch_up=asyncio.Event().wait,
+        on_fatal=errors.append,
     )
 
 
