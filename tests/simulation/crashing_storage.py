@@ -15,6 +15,7 @@ point at which a program can be interrupted.
 """
 
 import contextlib
+import copy
 import errno
 import os
 import random
@@ -263,6 +264,12 @@ class CrashingStorage:
         """End the process as kill -9 does. The page cache and the boot id remain, open files and locks do not."""
         self.dead = True
         return self._reborn()
+
+    def copy(self) -> "CrashingStorage":
+        """Return another disk with all that this one has now, as a snapshot of a virtual machine makes it."""
+        twin = self._reborn()
+        twin._root = copy.deepcopy(self._root)
+        return twin
 
     def fail(
         self,

@@ -5,7 +5,7 @@ number of voters every few seconds, and replaces those that are silent. It takes
 (quorum_keeper.py), and all hosts have real seats.
 
 Sometimes all hosts get other addresses at once, perhaps those of each other. Then the nodes are started with the new
-ones as ``--join``, and find each other as in the product.
+ones as ``--join``, and find each other as in the product. A host that loses its disk becomes a new node.
 """
 
 import asyncio
@@ -19,7 +19,8 @@ import msgspec
 from aiohttp import web
 
 from ottla.raft.consensus.applied_index import AppliedIndex
-from ottla.raft.consensus.recovery import takes_part
+from ottla.raft.consensus.proposals import QuorumUnavailable
+from ottla.raft.consensus.recovery import has_gone_back, takes_part
 from ottla.raft.consensus.snapshot_keeper import StateHooks
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
@@ -40,7 +41,7 @@ from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.session import PeerSession
 
-from ..crashing_storage import SeededChance
+from ..crashing_storage import CrashingStorage, SeededChance
 from ..loop import SimulatedLoop
 from .ledgers import Ledgers
 from .machine import Machine
@@ -62,7 +63,6 @@ class ChangingWorld(QuorumWorld):
     """Hosts with seats, and a controller that changes its mind."""
 
     converging_s = 15.0
-    can_move = True
 
     def __init__(self, loop: SimulatedLoop, seed: int, size: int) -> None:
         super().__init__(loop, seed, size, founders=3 if seed % 3 else 1)
@@ -72,6 +72,8 @@ class ChangingWorld(QuorumWorld):
         self._is_calm = False
         self.wants_three = False  # until a majority of them is lost
         self._moves = 0
+        self._keeps_until = 0.0
+        self._lost: dict[int, Endpoint] = {}  # nodes whose disks were deleted
         self._files: dict[tuple[str, Generation], VoterRecord] = {}  # each host's voters.json
         self.newest = FIRST_GENERATION  # the generation that clients follow
         self._followed: dict[str, Generation] = {}  # by process
@@ -82,7 +84,7 @@ class ChangingWorld(QuorumWorld):
         return Endpoint(address, PORT, f"v{node_id}")  # no other node is accepted there
 
     def move(self) -> None:
-        """See QuorumWorld.move."""
+        """Give all hosts other addresses. Nothing may run meanwhile."""
         self.effects["other addresses of all"] += 1
         self.resuming_s = QuorumWorld.resuming_s + MOVED_S
         self._moves += 1
@@ -95,6 +97,17 @@ class ChangingWorld(QuorumWorld):
             self._endpoints[number] = self._endpoint(number, address)
             self.loop.network.hosts[address] = f"v{number}"
 
+    def replace_disk(self, host: str) -> None:
+        """End a node for good. A new one with an empty disk and the next id gets its address."""
+        self.power_loss(host)
+        old, number = self.voters.pop(host), max(self._endpoints) + 1
+        lost = self._lost[old.node_id] = self._endpoints.pop(old.node_id)
+        new = Voter(f"v{number}", number, CrashingStorage(self.seed * 100 + number), old.clock)
+        self.voters[new.host], self._endpoints[number] = new, self._endpoint(number, lost.host)
+        self.loop.network.hosts[lost.host] = new.host
+        self.ledgers.add_host(new.host)
+        self.effects["lost disk"] += 1
+
     # --- generations of the quorum ------------------------------------------------------------------------------------
 
     def identity(self, voter: Voter) -> Identity:
@@ -102,7 +115,7 @@ class ChangingWorld(QuorumWorld):
         if voter.storage.exists(IDENTITY):
             return msgspec.json.decode(voter.storage.read_bytes(IDENTITY), type=Identity)
         return Identity(
-            directory_id=voter.host,
+            directory_id=voter.directory,
             state="formed",
             node_id=voter.node_id,
             cluster_id=CLUSTER,
@@ -116,7 +129,8 @@ class ChangingWorld(QuorumWorld):
         return Path("/") / self.identity(voter).generation.directory
 
     def serving(self) -> list[Voter]:
-        return [voter for voter in super().serving() if self._followed[voter.process or ""] == self.newest]
+        own = (voter for voter in super().serving() if voter.directory == voter.host)
+        return [voter for voter in own if self._followed[voter.process or ""] == self.newest]
 
     def _ended_by_itself(self, voter: Voter, process: str, reason: BaseException) -> None:
         if isinstance(reason, FollowsAnother):
@@ -156,6 +170,8 @@ class ChangingWorld(QuorumWorld):
         generation = self._followed[process] = stored.generation
         formed = Formed(CLUSTER, voter.node_id, stored.voters, 1, generation)
         self.ledgers.follow(generation)
+        if voter.directory != voter.host:
+            self.ledgers.strangers.add(process)
 
         def make_observer(applied: AppliedIndex, place: Place | None, contacts: VoterRecord | None) -> MetadataObserver:
             return MetadataObserver(
@@ -182,7 +198,9 @@ class ChangingWorld(QuorumWorld):
             votes=takes_part(self._home(voter), voter.storage, is_founder=formed.is_founder),
             make_voter=lambda applied: make_voter(voter, identity, machine, failed, app, applied, formed.founders),
             make_observer=make_observer,
-            changed=partial(self._remember, (voter.host, generation), desk),
+            catch_up=lambda: self._catch_up(voter),
+            went_back=has_gone_back(self._home(voter), voter.storage),
+            changed=partial(self._remember, (voter.directory, generation), desk),
             on_fatal=lambda error: None if failed.done() else failed.set_result(error),
         )
         desk.add_routes(app)
@@ -222,12 +240,25 @@ class ChangingWorld(QuorumWorld):
         self.loop.spawn(process, follow_newer())
         return seat
 
+    async def _catch_up(self, voter: Voter) -> None:
+        """Wait until the host has applied a new entry, for which it asks a leader that it reaches."""
+        while True:
+            await asyncio.sleep(0.1)
+            for leader in self.leaders():
+                if leader.process is not None and voter.up and self._reaches(voter, leader):
+                    asked = self.loop.spawn(leader.process, _barrier(leader.quorum))
+                    await asyncio.wait([asked], timeout=3)
+                    if asked.done() and (index := asked.result()) is not None:
+                        with contextlib.suppress(TimeoutError):
+                            return await voter.quorum.wait_applied(index, 3)
+                    break
+
     def _make_desk(self, voter: Voter, secret: bytes | None, chance: Any) -> FormingDesk:
         """Return the desk that answers questions about this node. All present addresses are in its ``--join``."""
         identity = self.identity(voter)
         join = [f"{at.host}:{at.port}" for at in self._endpoints.values()]
         desk = FormingDesk(DataDirectory(Path("/"), voter.storage, identity), join, secret, chance)
-        desk.known.newest = self._files.get((voter.host, identity.generation), desk.known.newest)
+        desk.known.newest = self._files.get((voter.directory, identity.generation), desk.known.newest)
         return desk
 
     def _remember(self, file: tuple[str, Generation], desk: FormingDesk, voters: VoterRecord) -> None:
@@ -240,12 +271,25 @@ class ChangingWorld(QuorumWorld):
             return self._apply(process, machine, index, term, data)
         return b""
 
+    def wish_anew(self) -> None:
+        """Let the controller want another number of voters, unless they must stay."""
+        if not self._is_calm and not self.wants_three and self.loop.now >= self._keeps_until:
+            self.wish = Wish(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
+
+    def keep_voters(self, seconds: float) -> None:
+        """Let the controller want at least three voters for a while.
+
+        A leader cannot know that a voter has just lost its disk. If it removed another one then, no majority were left.
+        """
+        self._keeps_until = self.loop.now + seconds
+        if self.wish.voters == 1:
+            self.wish = Wish(3, REPLACE_S)
+
     async def _keep(self) -> None:
         while True:
             await asyncio.sleep(self._keeping.uniform(0.1, 0.4))
-            if not self._is_calm and self._keeping.random() < 0.03:
-                wish = Wish(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
-                self.wish = self.wish if self.wants_three else wish
+            if self._keeping.random() < 0.03:
+                self.wish_anew()
             leaders = sorted(self.leaders(), key=lambda voter: voter.quorum.term)
             for leader in leaders:
                 if leader.process is not None and leader.quorum.is_active and not self.loop.is_stopped(leader.process):
@@ -254,8 +298,16 @@ class ChangingWorld(QuorumWorld):
     def _reaches(self, one: Voter, other: Voter) -> bool:
         cuts = self.loop.network.cuts
         runs = other.up and other.process is not None and not self.loop.is_stopped(other.process)
+        runs = runs and other.directory == other.host
         is_heard = runs and (one.host, other.host) not in cuts and (other.host, one.host) not in cuts
         return is_heard and self._followed[one.process or ""] == self._followed[other.process or ""]
+
+    def converged(self) -> bool:
+        """Also demand an odd number of voters, all of which exist and take part."""
+        if not super().converged():
+            return False
+        voters = [self.voters.get(f"v{number}") for number in self.leaders()[0].quorum.voters]
+        return len(voters) % 2 == 1 and all(voter is not None and voter.quorum.takes_part for voter in voters)
 
     async def _take_step(self, leader: Voter) -> None:
         seat, now = leader.quorum, self.loop.now
@@ -272,6 +324,9 @@ class ChangingWorld(QuorumWorld):
                 behind=seat.behind(other.node_id),
                 is_heard=seat.hears(other.node_id),
             )
+        for node_id, endpoint in self._lost.items():
+            heard = self._heard.setdefault((leader.process, node_id), now)
+            members[node_id] = Member(node_id, endpoint, silent_s=now - heard, may_vote=False, is_heard=False)
         step = next_step(seat.voters, leader.node_id, members, (), self.wish, BEHIND_MAX)
         seat.teach(step.learners)
         for other in self.voters.values():
@@ -282,6 +337,13 @@ class ChangingWorld(QuorumWorld):
             seat.hand_over()
         elif step.voters is not None:
             self.effects["change of the voters"] += (await seat.change_voters(step.voters, 2.0)).outcome.name == "OK"
+
+
+async def _barrier(seat: Seat) -> int | None:
+    try:
+        return await seat.read_barrier(2.0)
+    except QuorumUnavailable:
+        return None
 
 
 async def _tell(seat: Seat, is_wanted: bool) -> None:

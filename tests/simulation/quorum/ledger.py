@@ -89,6 +89,12 @@ class Ledger:
             self.breaks(f"{host} lost its hard state {old.durable_vote}, which was synced: now {log.vote}")
         self._check_promises(host, log.vote)
 
+    def forget(self, host: str) -> None:
+        """Begin a host's log anew, because the host is new, or its disk is an old copy."""
+        self.logs[host] = Log(voters=VoterHistory(self._founders))
+        self._promised_term.pop(host, None)
+        self._votes = {key: vote for key, vote in self._votes.items() if key[0] != host}
+
     def _check_promises(self, host: str, vote: Vote) -> None:
         term, voted_for = vote
         if term < self._promised_term.get(host, 0):

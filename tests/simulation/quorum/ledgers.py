@@ -16,7 +16,7 @@ from .ledger import Ledger
 
 
 class _Ignored(Ledger):
-    """A ledger for a log that no node follows yet."""
+    """A ledger for a log that must not count: no node follows it yet, or it is on another disk than its voter's."""
 
     def opened(self, host: str, wal: WriteAheadLog, snapshot: VoterRecord | None) -> None:
         pass
@@ -25,6 +25,9 @@ class _Ignored(Ledger):
         pass
 
     def synced(self, host: str) -> None:
+        pass
+
+    def breaks(self, text: str) -> None:
         pass
 
 
@@ -50,6 +53,7 @@ class Ledgers:
         self._expected: dict[str, Ledger] = {}  # by the tag of a generation that may begin
         self._ignored = self._new(_Ignored)
         self.is_recovering = False
+        self.strangers: set[str] = set()  # processes that run with a voter's id on another disk
 
     def expect(self, tag: str, index: int, registers: dict[int, int]) -> None:
         """Note the state with which a generation begins, if its recovery succeeds."""
@@ -62,6 +66,11 @@ class Ledgers:
         if generation not in self._each:
             self._each[generation] = self._expected[generation.tag]
 
+    def add_host(self, host: str) -> None:
+        """Note a new node in all generations."""
+        for ledger in (*self._each.values(), *self._expected.values(), self._ignored):
+            ledger.forget(host)
+
     def _new(self, kind: type[Ledger]) -> Ledger:
         first = self._first
         ledger = kind(list(first.logs), VoterSet({}))
@@ -69,4 +78,6 @@ class Ledgers:
         return ledger
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._ignored if self.is_recovering else self._each[self._followed(PROCESS.get())], name)
+        process = PROCESS.get()
+        is_ignored = self.is_recovering or process in self.strangers
+        return getattr(self._ignored if is_ignored else self._each[self._followed(process)], name)

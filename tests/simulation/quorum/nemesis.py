@@ -49,8 +49,8 @@ class Nemesis(Faults):
             "comeback": self._comeback,
             "storm": self._storm,
         }
-        if world.can_move:
-            self._faults["move_all"] = self._move_all
+        more = self._more_faults()
+        self._faults |= more
         names = list(self._faults)
         self._weights = {name: self._chance.choice((0, 0, 1, 1, 3)) for name in names}
         if self._chance.random() < 0.5:
@@ -59,9 +59,13 @@ class Nemesis(Faults):
         if len(world.hosts) > 3:  # one vote too many is no majority there
             self._weights["echo"] += 2
             self._weights["comeback"] += 4
-        if world.can_move:
-            self._weights["move_all"] += 2
+        for name in self._chance.sample(list(more), 3) if more else ():
+            self._weights[name] += 2
         self._pause_s = self._chance.choice((0.5, 1.0, 3.0))
+
+    def _more_faults(self) -> dict[str, Fault]:
+        """Return further kinds of faults. Each seed has three of them more often."""
+        return {}
 
     async def run(self, stop_at: float) -> None:
         """Cause one fault after another, and mostly mend it before the next."""
@@ -97,15 +101,6 @@ class Nemesis(Faults):
         self._world.effects["kill of all"] += 1
         await self._wait(0, 1)
         await self.mend()
-
-    async def _move_all(self) -> None:
-        """Restart all hosts at other addresses, which the operator gives them."""
-        for host in self._some_order():
-            self._world.kill(host)
-        self._world.move()
-        await self._wait(0, 1)
-        await self.mend()
-        await self._wait(0, 8)
 
     async def _power(self) -> None:
         self._world.power_loss(self._some())

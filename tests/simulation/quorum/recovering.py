@@ -93,6 +93,7 @@ async def lose_majority(world: ChangingWorld, clients: Clients) -> None:
 
 def _ready(world: ChangingWorld) -> Voter | None:
     leaders = [voter for voter in world.serving() if voter.quorum.is_active and len(voter.quorum.voters) >= 3]
+    leaders = [voter for voter in leaders if all(f"v{number}" in world.voters for number in voter.quorum.voters)]
     return max(leaders, key=lambda voter: voter.quorum.term, default=None)
 
 

@@ -55,6 +55,16 @@ FAULTS = (
     "failing disk",  # a sync fails; the voter stops and restarts, with or without a reboot
     "raising callback",
 )
+CHANGING_FAULTS = (
+    "change of the voters",
+    "end or isolation within a change of the voters",
+    "restart of one after another",
+    "other addresses of all",
+    "lost disk",
+    "old copy of a disk",
+    "voter's id on another disk",
+    "loss of a majority",
+)
 MECHANISMS = (
     "elections won",
     "restarted with a log",
@@ -120,9 +130,10 @@ class Total:
         self.mechanisms += verdict.mechanisms
         self.outcomes += verdict.outcomes
 
-    def missing(self) -> list[str]:
+    def missing(self, *, changing: bool = False) -> list[str]:
         """Return the faults, mechanisms and outcomes that no seed has exercised."""
-        wanted = ((FAULTS, self.faults), (MECHANISMS, self.mechanisms), (OUTCOMES, self.outcomes))
+        faults = FAULTS + CHANGING_FAULTS if changing else FAULTS
+        wanted = ((faults, self.faults), (MECHANISMS, self.mechanisms), (OUTCOMES, self.outcomes))
         return [name for names, seen in wanted for name in names if not seen[name]]
 
 
@@ -168,7 +179,7 @@ def main() -> int:
         arguments.trace.write_text(
             _run_one(seeds[total.seeds - 1], arguments.time, arguments.plant, True, arguments.changing).lines + "\n"
         )
-    return _conclude(total, time.monotonic() - began)
+    return _conclude(total, time.monotonic() - began, changing=arguments.changing)
 
 
 def _tell(verdict: Verdict, arguments: argparse.Namespace) -> None:
@@ -188,7 +199,7 @@ def _tell(verdict: Verdict, arguments: argparse.Namespace) -> None:
         )
 
 
-def _conclude(total: Total, wall_s: float) -> int:
+def _conclude(total: Total, wall_s: float, *, changing: bool) -> int:
     for title, names, seen in (
         ("faults that changed something", FAULTS, total.faults),
         ("mechanisms seen at work", MECHANISMS, total.mechanisms),
@@ -197,7 +208,7 @@ def _conclude(total: Total, wall_s: float) -> int:
         print(f"\n{title}")
         for name in (*names, *sorted(set(+seen) - set(names))):
             print(f"  {seen[name]:>9,}  {name}")
-    missing = total.missing() if total.seeds >= SEEDS_FOR_ALL_KINDS else []
+    missing = total.missing(changing=changing) if total.seeds >= SEEDS_FOR_ALL_KINDS else []
     print(
         f"\n{total.seeds} seeds, {total.virtual_s:,.0f} simulated s in {wall_s:,.0f} s, "
         f"{total.cpu_s:,.0f} s of processors; "

@@ -9,6 +9,7 @@ from .changing import HOSTS, ChangingWorld
 from .clients import CLIENTS, Clients
 from .nemesis import Nemesis
 from .recovering import lose_majority
+from .scenes import ChangingNemesis
 from .simulate import simulate
 from .world import QuorumWorld
 
@@ -81,7 +82,7 @@ def run_seed(seed: int, virtual_s: float = 60.0, *, trace: bool = False, changin
 
 
 async def _story(world: QuorumWorld, clients: Clients, virtual_s: float) -> float:
-    nemesis = Nemesis(world)
+    nemesis = ChangingNemesis(world) if isinstance(world, ChangingWorld) else Nemesis(world)
     world.start_all()
     world.begin()
     clients.start()
@@ -100,7 +101,8 @@ async def _story(world: QuorumWorld, clients: Clients, virtual_s: float) -> floa
     )
     resumed_s = world.loop.now - mended_at
     world.start_all()  # for a host that a fault hit during the mending
-    await asyncio.sleep(max(0.0, virtual_s - 1 - world.loop.now))
+    if not isinstance(world, ChangingWorld):  # there, the voters change once more until they have converged
+        await asyncio.sleep(max(0.0, virtual_s - 1 - world.loop.now))
     await clients.finish()
     await world.until(world.converged, "converged", world.converging_s)
     _check_end(world, clients, virtual_s)

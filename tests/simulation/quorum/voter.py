@@ -47,6 +47,10 @@ class Voter:
     disk_may_fail: bool = False  # a failing sync was arranged
     dies_in_write: bool = False  # a power cut within a write ends only the process
     stopping: bool = False
+    directory: str = ""  # the id of the data directory on its disk; that of its own one is ``host``
+
+    def __post_init__(self) -> None:
+        self.directory = self.host
 
     @property
     def up(self) -> bool:

@@ -65,7 +65,6 @@ class QuorumWorld:
 
     converging_s = 5.0
     resuming_s = 5.0
-    can_move = False  # whether the voters find each other if all have other addresses
 
     def _endpoint(self, node_id: int, address: str) -> Endpoint:
         return Endpoint(address, PORT)
@@ -79,10 +78,6 @@ class QuorumWorld:
     def serving(self) -> list[Voter]:
         """Return the voters that clients may ask."""
         return [voter for voter in self.voters.values() if voter.up]
-
-    def move(self) -> None:
-        """Give all hosts other addresses. Nothing may run meanwhile."""
-        raise NotImplementedError
 
     def begin(self) -> None:
         """Do more after the first start. Subclasses use this."""
@@ -140,7 +135,7 @@ class QuorumWorld:
         identity = PeerIdentity(
             node_id=voter.node_id,
             cluster_id=self._cluster_name(voter),
-            directory_id=voter.host,
+            directory_id=voter.directory,
             incarnation=process,
             host=self._endpoints[voter.node_id].host,
             port=PORT,
