@@ -5,6 +5,7 @@ product they would become observers soon.
 
 Many cuts of the network are aimed: they come at the moment of a change, and separate the nodes so that both sides have
 a majority by the knowledge of some node there. If the rules for changes are right, the sides still decide the same.
+Each tick and each change is also judged at once (watched_voters.py).
 """
 
 import itertools
@@ -15,8 +16,9 @@ from typing import NamedTuple
 from ottla.raft.consensus.engine import SafeSyncObj
 from ottla.raft.consensus.voter_set import Endpoint, VoterSet
 
-from .cluster import Boom, Voter, World
+from .cluster import Boom, Voter
 from .fuzz import EAGER, _one_step, _surviving
+from .watched_voters import WatchedVoter, WatchedWorld
 
 NODES = 6
 PEACE_STEPS = 6
@@ -37,13 +39,13 @@ class Changed(NamedTuple):
     records: int
 
 
-class ChangingWorld(World):
+class ChangingWorld(WatchedWorld):
     """Only the first ``voters`` nodes vote at the beginning. The others can become learners and then voters."""
 
     def __init__(self, seed: int, voters: int, core: type[SafeSyncObj], *, eager: bool) -> None:
         self.apart: set[tuple[int, int]] = set()  # links that an aimed cut keeps down
         compaction = {"compaction": EAGER, "segment_bytes": 1000} if eager else {}
-        super().__init__(seed, NODES, core=core, voters=voters, **compaction)  # type: ignore[arg-type]
+        super().__init__(seed, NODES, core=core, voters=voters, **compaction)
         self.records = 0
         self.leaders: dict[int, int] = {}  # term -> node
         self.is_calm = False  # no more changes
@@ -85,11 +87,11 @@ class ChangingWorld(World):
                 wanted = wanted.without(i) if i in wanted else wanted.with_voter(i, self.endpoint(i))
             self._ask(leader, wanted)
 
-    def _ask(self, leader: Voter, wanted: VoterSet, cut_chance: float = AIMED_CUT_CHANCE) -> None:
+    def _ask(self, leader: WatchedVoter, wanted: VoterSet, cut_chance: float = AIMED_CUT_CHANCE) -> None:
         def done(outcome: object) -> None:
             self.records += getattr(outcome, "error", None) == 0
 
-        _surviving(self, leader.id, lambda: leader.core.change_voters(wanted, done))
+        _surviving(self, leader.id, lambda: self.change(leader, wanted, done))
         if leader.id not in self.voters or leader.core.voters != wanted:
             return
         if self.random.random() < cut_chance:
@@ -176,6 +178,7 @@ def live_through_changes(
             if world.random.random() < MEND_CHANCE:
                 world.mend()
         _make_peace(world)
+        _take_back_a_candidate(world)
         return Changed(len(world.acked), world.records)
     except SystemExit as divergence:
         raise Boom(str(divergence)) from None
@@ -202,3 +205,36 @@ def _make_peace(world: ChangingWorld) -> None:
             failure = boom
     assert failure is not None
     raise failure
+
+
+def _take_back_a_candidate(world: ChangingWorld) -> None:
+    """Remove a voter that was cut off while it stood for a higher term. It must catch up when it is a learner."""
+    leader = world.voters[world.run_to_leader().id]
+    term = leader.core.term
+    if len(leader.core.voters) < 3 or not leader.core.hand_over():
+        return
+    world.run(0.015)  # two steps: the request arrives, and the voter stands
+    (candidate,) = (world.voters[i] for i in leader.core.voters if world.voters[i].core.term > term)
+    world.isolate(candidate.id)
+    if (why := world.change(leader, leader.core.voters.without(candidate.id), lambda outcome: None)) is not None:
+        raise Boom(f"a voter that is cut off cannot be removed: {why}")
+    world.run(0.3, 0.03)
+    world.mesh()
+    world.run(world.random.uniform(0.1, 2), 0.03)
+    if not leader.core.is_leader or leader.core.term != term:
+        raise Boom(f"a removed voter has ended term {term}")
+    for _ in range(6):
+        world.run_to_leader().core.teach({candidate.id: world.endpoint(candidate.id)})
+        world.run(0.5, 0.03)
+        if candidate.wal.last == world.run_to_leader().wal.last:
+            _promote_after_silence(world, candidate.id)
+            return
+    raise Boom(f"a learner does not catch up: {', '.join(map(_describe, world.voters.values()))}")
+
+
+def _promote_after_silence(world: ChangingWorld, learner: int) -> None:
+    """Cut off a learner that has caught up, and ask for its vote some time later. The answer is judged as any other."""
+    world.isolate(learner)
+    world.run(world.random.uniform(0.1, 2), 0.03)
+    leader = world.voters[world.run_to_leader().id]
+    world.change(leader, leader.core.voters.with_voter(learner, world.endpoint(learner)), lambda outcome: None)
