@@ -1,4 +1,4 @@
-"""Faults in changes and recoveries of the quorum that are known and not mended. Each test states the right outcome."""
+"""Rare cases in changes and recoveries of the quorum, each as a short story."""
 
 import asyncio
 
@@ -12,9 +12,8 @@ from tests.simulation.world import CLIENT, SimulatedCluster, seeded
 from .cluster import World
 from .consensus.test_voter_changes import change, grown, set_of
 from .controller.test_quorum_keeper import members, then
-from .whole_nodes import live
+from .whole_nodes import FORGOTTEN_S, Seats, live
 
-pytestmark = pytest.mark.xfail(strict=True, raises=AssertionError, reason="an open fault")
 DEAD = {"silent_s": 400.0, "behind": None}
 
 
@@ -41,6 +40,21 @@ def test_a_new_leader_does_not_count_on_a_voter_that_it_has_never_heard() -> Non
     world.crash(dead, power=True)
     heir = world.run_to_leader()
     assert "OTTLA-QUORUM-UNSAFE" in str(change(heir, set_of(heir.id, dead)))
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="accepted Raft streams have no ping")
+def test_a_removed_voter_that_loses_its_power_is_dialled_no_more() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        seats = Seats(cluster)
+        await seats.begin()
+        follower = seats.follower()
+        assert follower is not None
+        await seats.set_number(1)
+        await asyncio.sleep(1)  # it is removed, and not an observer yet
+        cluster.power_loss(follower.host)
+        await asyncio.sleep(2 * FORGOTTEN_S)
+
+    live(1, story)
 
 
 def test_a_partition_that_is_added_before_and_after_a_recovery_has_equal_replicas() -> None:
