@@ -6,7 +6,6 @@ from ottla.raft.consensus.pysyncobj_core import Applied
 from ottla.raft.consensus.voter_set import BadVoters, Endpoint, VoterHistory, VoterRecord, VoterSet
 from tests.raft.changing_voters import live_through_changes
 from tests.raft.cluster import Voter, World
-from tests.raft.voter_bugs import BUGS, hunt
 
 
 def endpoint(node_id: int) -> Endpoint:
@@ -149,10 +148,3 @@ def test_records_of_voters() -> None:
 def test_random_histories_lose_nothing(seeds: range) -> None:
     records = sum(live_through_changes(seed).records for seed in seeds)
     assert records > len(seeds)
-
-
-@pytest.mark.parametrize("name", BUGS)
-def test_planted_bugs_are_found(name: str) -> None:
-    seed = BUGS[name].seed
-    live_through_changes(seed)
-    assert hunt(name, [seed]) is not None

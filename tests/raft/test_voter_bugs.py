@@ -1,0 +1,46 @@
+"""Each planted bug fails the seed that its last hunt has recorded, and the histories hold without bugs."""
+
+from collections.abc import Callable
+
+import pytest
+
+from .kept_voters import live_through_upgrade, live_with_keepers
+from .mixed_releases import live_beside_first_release
+from .planted import BUGS
+from .recovered_metadata import live_through_recovery
+from .voter_bugs import QUICK_MEDIAN, failure_with, failure_without_bug, recorded
+from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation
+
+COSTLY = [name for name, bug in BUGS.items() if bug.history is live_with_old_generation]
+"""These take seconds. By day, tests/simulation/test_recovery.py runs the same story."""
+
+
+def test_all_bugs_are_caught_and_two_thirds_soon() -> None:
+    caught = recorded()
+    assert caught.keys() == BUGS.keys()
+    assert 3 * sum(each.median <= QUICK_MEDIAN for each in caught.values()) >= 2 * len(BUGS)
+
+
+@pytest.mark.parametrize("name", [pytest.param(n, marks=[pytest.mark.slow] * (n in COSTLY)) for n in BUGS])
+def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None:
+    seed = recorded()[name].seed
+    assert failure_without_bug(BUGS[name].history, seed) is None
+    again = f"python -m tests.raft.voter_bugs --record {name}"
+    assert failure_with(name, seed) is not None, f"seed {seed} catches it no more; search for another one: {again}"
+
+
+@pytest.mark.by_day(first=1)
+@pytest.mark.parametrize("first", range(20, 100, 4))
+@pytest.mark.parametrize(
+    "history", [live_with_keepers, live_through_upgrade, live_through_recovery, live_beside_first_release]
+)
+def test_histories_hold(history: Callable[[int], object], first: int) -> None:
+    for seed in range(first, first + 4):
+        history(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("history", [live_through_restore, live_with_damage])
+def test_histories_of_whole_nodes_hold(history: Callable[[int], object], seed: int) -> None:
+    history(seed)
