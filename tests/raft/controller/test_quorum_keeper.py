@@ -137,3 +137,43 @@ def test_a_voter_with_another_address_gets_a_new_record() -> None:
     assert found.voters[3].host == "elsewhere"
     known[3] = known[3]._replace(is_heard=True)
     assert step((1, 2, 3), known).voters is None, "a name and an address may be the same"
+
+
+def in_racks(racks: str) -> dict[int, Member]:
+    return members(*range(1, len(racks) + 1), **{f"n{n}": {"rack": rack} for n, rack in enumerate(racks, 1)})
+
+
+@pytest.mark.parametrize(
+    ("racks", "steps"),
+    [
+        ("aabc", [(1, 2, 3, 4), (1, 3, 4)]),
+        ("abbc", [(1, 2, 3, 4), (1, 2, 4)]),
+        ("aaab", [(1, 2, 3, 4), (1, 2, 4)]),
+        ("aabb", []),
+        ("abcd", []),
+        ("aaaa", []),
+    ],
+)
+def test_a_rack_without_a_voter_gets_one_before_a_crowded_rack_loses_one(racks: str, steps: list[Any]) -> None:
+    voters, taken = (1, 2, 3), []
+    while (voters := then(voters, in_racks(racks))) is not None and len(taken) < 10:
+        taken.append(voters)
+    assert taken == steps
+
+
+def test_five_voters_are_spread_without_becoming_seven() -> None:
+    voters, sizes = (1, 2, 3, 4, 5), []
+    while (found := then(voters, in_racks("aaaaabcaa"))) is not None and len(sizes) < 10:
+        voters = found
+        sizes.append(len(voters))
+    assert (voters, sizes) == ((1, 2, 3, 6, 7), [6, 5, 6, 5])
+
+
+def test_no_vote_changes_its_rack_while_a_voter_does_not_answer() -> None:
+    known = in_racks("aabc")
+    known[3] = known[3]._replace(is_heard=False)
+    assert step((1, 2, 3), known) == Step({})
+
+
+def test_of_too_many_voters_one_that_does_not_answer_leaves_first() -> None:
+    assert then((1, 2, 3), members(1, 2, 3, n2={"is_heard": False}), Wish(1)) == (1, 3)

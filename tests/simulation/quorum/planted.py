@@ -27,6 +27,7 @@ from ottla.raft.consensus.wal_segments import Segments
 from ottla.raft.membership.forming import Formed
 from ottla.raft.membership.identity import founders_of
 from ottla.raft.membership.quorum import MetadataQuorum
+from ottla.raft.peers import handshake
 from ottla.raft.peers.generation import Generation
 
 
@@ -238,12 +239,16 @@ BUGS: dict[str, Bug] = {
     "anybody_is_told": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _anybody_is_told), 0),
     "lost_is_failed": Bug(lambda: mock.patch("ottla.raft.membership.quorum.proposal_of", _lost_is_failed), None),
     "gave_up_is_failed": Bug(lambda: _patched(MetadataQuorum, "propose", _gave_up_is_failed), 2),
-    "moved_voters_not_found": Bug(lambda: _patched(MetadataQuorum, "found", lambda quorum, voters: None), 1, True),
+    "moved_voters_not_found": Bug(lambda: _patched(MetadataQuorum, "found", lambda quorum, voters: None), 4, True),
     "founders_for_ever": Bug(
         lambda: _patched(Formed, "founders", property(lambda formed: founders_of(formed.voters))), 0, True
     ),
     "generation_not_checked": Bug(
         lambda: _patched(Generation, "name_of", lambda generation, cluster_id: cluster_id), 0, True
     ),
+    "old_disk_unnoticed": Bug(
+        lambda: _patched(SafeSyncObj, "has_forgotten", lambda core, acknowledged: False), 10, True
+    ),
+    "any_disk_votes": Bug(lambda: _patched(handshake, "_check_directory", lambda *_, **__: None), 12, True),
     "barrier_without_commit": Bug(lambda: _patched(MetadataQuorum, "read_barrier", _barrier_without_commit), 1),
 }

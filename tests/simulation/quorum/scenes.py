@@ -14,6 +14,7 @@ from .nemesis import Nemesis
 from .voter import Voter
 
 SETTLING_S = 3.0
+NOTICING_S = 2.0
 REGAINING_S = 5.0
 
 
@@ -112,6 +113,7 @@ class ChangingNemesis(Nemesis):
         if leader is None or leader is voter or voter.node_id not in leader.quorum.voters:
             return
         seat, term = leader.quorum, leader.quorum.term
+        acknowledged = seat.last_index - seat.behind(voter.node_id)
         world.kill(voter.host)
         await asyncio.sleep(0.5)  # all other voters get the entries that it has acknowledged
         if not seat.is_leader or seat.term != term:
@@ -120,9 +122,12 @@ class ChangingNemesis(Nemesis):
         world.ledger.forget(voter.host)
         world.effects["old copy of a disk"] += 1
         world.start(voter.host)
-        last = seat.last_index
+        last, noticed_by = seat.last_index, world.loop.now + NOTICING_S
 
         def is_over() -> bool:
+            forgets = voter.up and voter.quorum.takes_part and voter.quorum.last_index < acknowledged
+            if forgets and world.loop.now > noticed_by and seat.is_leader:
+                raise Violation(f"{voter.host} takes part without entry {acknowledged}, which it has acknowledged")
             return seat.term != term or not seat.is_leader or (voter.up and voter.quorum.applied_index >= last)
 
         await self._until(is_over, REGAINING_S)

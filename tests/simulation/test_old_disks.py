@@ -1,0 +1,59 @@
+"""A voter starts on an old copy of its disk, as after the return to a snapshot of a virtual machine."""
+
+import asyncio
+
+from ottla.client.client import connect
+
+from .world import CLIENT, Member, SimulatedCluster, simulate
+
+
+def quorum_of(member: Member):
+    assert member.node is not None
+    assert member.node.parts is not None
+    return member.node.parts.quorum
+
+
+def test_the_node_votes_again_and_does_not_lead_with_its_old_records() -> None:
+    async def prepare(cluster: SimulatedCluster, replicas: list[int]) -> None:
+        async with connect(cluster.servers) as client:
+            await client.admin.create_topic("t", partitions=1, replication=2, config={"min.insync.replicas": 2})
+            await client.admin.move_partitions({("t", 0): replicas})
+
+    async def write(cluster: SimulatedCluster) -> None:
+        async with connect(cluster.servers) as client, client.producer() as producer:
+            await client.admin.create_topic("later", partitions=1, replication=1)
+            await producer.send("t", b"not in the copy")
+
+    async def read(cluster: SimulatedCluster) -> bytes:
+        async with connect(cluster.servers) as client, client.consumer("t", start="earliest") as consumer:
+            await client.admin.create_topic("with-its-vote", partitions=1, replication=1)
+            async with asyncio.timeout(30):
+                return (await anext(aiter(consumer))).value
+
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.start_all()
+        await cluster.until_ready()
+        *voters, observer = cluster.members.values()
+        leader = next(member for member in voters if quorum_of(member).is_leader)
+        voter = next(member for member in voters if member is not leader)
+        replicas = [member.node.parts.node_id for member in (voter, observer)]
+        await cluster.loop.spawn(CLIENT, prepare(cluster, replicas))
+        await asyncio.sleep(4)
+        copy = voter.storage.copy()
+        await cluster.loop.spawn(CLIENT, write(cluster))
+        for member in (observer, voter):  # both are complete when they end, so both may lead
+            cluster.kill(member.host)
+            await asyncio.sleep(4)
+
+        voter.storage = copy
+        cluster.start(voter.host)
+        await cluster.until(lambda: voter.ready and quorum_of(voter).takes_part, "voting again")
+        assert quorum_of(voter).went_back
+        await asyncio.sleep(4)
+        cluster.start(observer.host)
+        await cluster.until(cluster.in_sync, "in sync")
+        cluster.kill(leader.host)
+        assert await cluster.loop.spawn(CLIENT, read(cluster)) == b"not in the copy"
+
+    outcome = simulate(1, story, observers=1)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
