@@ -1,11 +1,11 @@
 """Ottla and NATS JetStream R3, both three nodes on this machine, in interleaved rounds; prints medians and ratios.
 
-    python -m tests.benchmarks.bench_cluster [--rounds 5] [--megabytes 256] [--partitions 1] [--sync] [--wire kafka]
+    python -m tests.benchmarks.bench_cluster [--rounds 5] [--megabytes 128] [--partitions 1] [--sync] [--wire kafka]
 
 Both sides send prebuilt bytes: 1 KB messages, for Ottla in batches of 64 KB and of 1 MB over the SDK's frames, or over
 Kafka's protocol. With ``--sync`` neither acknowledges before the platter has it: flush=ack, and sync=always. Broker CPU
 is what the server processes used, per million messages. Nothing is asserted: the budgets stand in the last column.
-The data of each round is removed after it, on both sides. Memory that the machine has not used before is slow, and
+The data of each load is removed after it, on both sides. Memory that the machine has not used before is slow, and
 otherwise chance would decide which side gets it.
 """
 
@@ -18,6 +18,7 @@ import statistics
 import tempfile
 import time
 from collections import defaultdict
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,7 @@ from tests.processes.harness import Cluster
 MESSAGE = b"x" * 1000
 TIMEOUT_S = 60.0
 SINGLES = 2_000  # so that twenty of them lie beyond the p99
+BATCHES = (("64 KB", 64 << 10, 24), ("1 MB", 1 << 20, 4))  # name, bytes, and batches in flight
 
 
 class OttlaLoad:
@@ -186,12 +188,19 @@ class OttlaServers:
 async def ottla_round(
     figures: Figures, cluster: Cluster, session: aiohttp.ClientSession, number: int, options: argparse.Namespace
 ) -> None:
-    load = KafkaLoad(cluster) if options.wire == "kafka" else OttlaLoad(session, cluster.servers)
-    servers = OttlaServers(cluster)
-    await load.open(f"bench-{number}", options.partitions, {"flush": "ack"} if options.sync else {})
-    await measure_ottla(figures, load, servers, options.megabytes)
-    await load.close()
-    await remove_topic(cluster, f"bench-{number}")
+    """Measure each size of batches in a topic of its own, so that each load follows the removal of the last one."""
+    for label, size, in_flight in BATCHES:
+        topic = f"bench-{number}-{size}"
+        load = KafkaLoad(cluster) if options.wire == "kafka" else OttlaLoad(session, cluster.servers)
+        await load.open(topic, options.partitions, {"flush": "ack"} if options.sync else {})
+        batch, messages = make_batch(size)
+        count = max(in_flight, options.megabytes * 1_000_000 // len(batch))
+        work = load.produce(batch, count, in_flight)
+        await throughput(figures, f"ottla {label}", OttlaServers(cluster), count * messages, work)
+        if label == BATCHES[-1][0]:
+            await measure_latencies(figures, "ottla", partial(load.send, 0, make_batch(1)[0]))
+        await load.close()
+        await remove_topic(cluster, topic)
 
 
 async def remove_topic(cluster: Cluster, topic: str, **login: Any) -> None:
@@ -203,15 +212,6 @@ async def remove_topic(cluster: Cluster, topic: str, **login: Any) -> None:
             await asyncio.sleep(0.05)
         for stray in strays:
             shutil.rmtree(stray)
-
-
-async def measure_ottla(figures: Figures, load: OttlaLoad | KafkaLoad, servers: OttlaServers, megabytes: int) -> None:
-    for label, size, in_flight in (("64 KB", 64 << 10, 24), ("1 MB", 1 << 20, 4)):
-        batch, messages = make_batch(size)
-        count = max(in_flight, megabytes * 1_000_000 // len(batch))
-        await throughput(figures, f"ottla {label}", servers, count * messages, load.produce(batch, count, in_flight))
-    single, _ = make_batch(1)
-    await measure_latencies(figures, "ottla", lambda: load.send(0, single))
 
 
 async def nats_round(figures: Figures, client: NatsClient, servers: NatsServers, megabytes: int) -> None:
@@ -257,12 +257,12 @@ def report(figures: Figures, ottla_rss: int, nats_rss: int | None) -> None:
     print(f"  memory of three nodes      {nats_rss / 1e6:.0f} MB")
     print("Ratios, Ottla / NATS, median over rounds     must    aim")
     for title, over, under, must, aim in (
-        ("produce MB/s, 64 KB batches", "ottla 64 KB MB/s", "nats MB/s", ">= 1.5", "3"),
-        ("produce MB/s, 1 MB batches", "ottla 1 MB MB/s", "nats MB/s", ">= 2", "4"),
-        ("broker CPU, 64 KB batches", "ottla 64 KB CPU-s/M", "nats CPU-s/M", "<= 0.6", "0.3"),
-        ("p50, one in flight", "ottla p50", "nats p50", "<= 1.3", "0.7"),
-        ("p99, one in flight", "ottla p99", "nats p99", "<= 1.2", "0.4"),
-        ("p99 at 500/s", "ottla paced p99", "nats paced p99", "<= 1.2", "0.6"),
+        ("produce MB/s, 64 KB batches", "ottla 64 KB MB/s", "nats MB/s", ">= 3", "4"),
+        ("produce MB/s, 1 MB batches", "ottla 1 MB MB/s", "nats MB/s", ">= 4", "5"),
+        ("broker CPU, 64 KB batches", "ottla 64 KB CPU-s/M", "nats CPU-s/M", "<= 0.3", "0.2"),
+        ("p50, one in flight", "ottla p50", "nats p50", "<= 1", "0.8"),
+        ("p99, one in flight", "ottla p99", "nats p99", "<= 1", "0.7"),
+        ("p99 at 500/s", "ottla paced p99", "nats paced p99", "<= 1.2", "0.8"),
     ):
         print(f"  {title:<34}{figures.ratio(over, under):8.2f}   {must:>6} {aim:>6}")
 

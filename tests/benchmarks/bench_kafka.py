@@ -92,7 +92,7 @@ def report(figures: Figures, with_kafka: bool, with_nats: bool) -> None:
         print(f"nats     produce  {rate * 1000:10,.0f} messages/s  server CPU {cpu:5.1f} s per million")
         share = figures.ratio("ottla produce", "nats MB/s") / 1000
         less = figures.ratio("ottla produce CPU", "nats CPU-s/M")
-        print(f"produce: {share:.2f} x NATS R3 (must >= 1.5), broker CPU {less:.2f} x (must <= 0.6)")
+        print(f"produce: {share:.2f} x NATS R3, broker CPU {less:.2f} x")
 
 
 async def main() -> None:

@@ -45,9 +45,8 @@ def ottla(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def cpu_seconds_of(pid: int) -> float:
-    """Return the user and system time of a process so far."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    """Return the user and system time of a process so far. /proc has it only in steps of 10 ms."""
+    return time.clock_gettime(~pid << 3 | 2)  # Linux's id of the clock that clock_getcpuclockid returns
 
 
 def is_ready(address: str) -> bool:
