@@ -49,6 +49,8 @@ INBOX_MAX = 2_000
 BACKOFF_FIRST_S = 0.05
 BACKOFF_MAX_S = 1.0
 PING_S = 2.0
+UNHEARD_S = 2 * PING_S
+"""The accepting end pings only if the other end's pings are missing. A host that lost power closes no connection."""
 CONNECT_TIMEOUT_S = 3.0
 BAD_FRAME = b"OTTLA-BAD-FRAME"
 """Reason in the close frame of a stream that brought an invalid message."""
@@ -277,7 +279,9 @@ class RaftTransport(BarrierTransport):
         """Handle requests for RAFT_PATH (aiohttp handler)."""
         if self._session is None:
             raise web.HTTPServiceUnavailable(text="OTTLA-NOT-READY: Raft has not started on this node\n")
-        response, stream = await accept_stream(request, message_bytes_max=MAX_MESSAGE_BYTES + SEQUENCE.size)
+        response, stream = await accept_stream(
+            request, message_bytes_max=MAX_MESSAGE_BYTES + SEQUENCE.size, ping_interval_s=UNHEARD_S
+        )
         try:
             peer = await accept(
                 stream,

@@ -2,8 +2,6 @@
 
 import asyncio
 
-import pytest
-
 from ottla.client.client import connect
 from tests.simulation.invariants import check_equal_logs
 from tests.simulation.recovery import Operator
@@ -42,7 +40,6 @@ def test_a_new_leader_does_not_count_on_a_voter_that_it_has_never_heard() -> Non
     assert "OTTLA-QUORUM-UNSAFE" in str(change(heir, set_of(heir.id, dead)))
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="accepted Raft streams have no ping")
 def test_a_removed_voter_that_loses_its_power_is_dialled_no_more() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         seats = Seats(cluster)

@@ -9,7 +9,7 @@ from .mixed_releases import live_beside_first_release
 from .planted import BUGS
 from .recovered_metadata import live_through_recovery
 from .voter_bugs import QUICK_MEDIAN, failure_with, failure_without_bug, recorded
-from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation
+from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_seats
 
 COSTLY = [name for name, bug in BUGS.items() if bug.history is live_with_old_generation]
 """These take seconds. By day, tests/simulation/test_recovery.py runs the same story."""
@@ -41,6 +41,6 @@ def test_histories_hold(history: Callable[[int], object], first: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
-@pytest.mark.parametrize("history", [live_through_restore, live_with_damage])
+@pytest.mark.parametrize("history", [live_through_restore, live_with_damage, live_with_seats])
 def test_histories_of_whole_nodes_hold(history: Callable[[int], object], seed: int) -> None:
     history(seed)
