@@ -42,7 +42,7 @@ def assign_node_id(context: Context, body: AssignNodeId) -> Decision:
         return refuse("POLICY_VIOLATION", DECOMMISSIONED)
     if body.directory_id in given:
         return Decision((), NodeIdAssigned(given[body.directory_id]))
-    if len(given) >= MAX_BROKERS:
+    if len(given.keys() - context.image.retired) >= MAX_BROKERS:  # short-lived machines must not use them up
         return refuse("POLICY_VIOLATION", f"a cluster gives out at most {MAX_BROKERS} node ids")
     taken = (*given.values(), *context.image.brokers)
     node_id = BrokerId(max([body.first, *(number + 1 for number in taken)]))
