@@ -151,16 +151,21 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
     else:
         run = uvloop.run
     received: list[int] = []
+    is_main = threading.current_thread() is threading.main_thread()
+    handled = [each for each in (signal.SIGTERM, signal.SIGHUP) if is_main and signal.getsignal(each) is signal.SIG_DFL]
     clean_up_on_ctrl_c()
     try:
-        return run(_cancelled_by_signals(main, received))
+        return run(_cancelled_by_signals(main, handled, received))
     except asyncio.CancelledError:
         if received:
             raise SystemExit(128 + received[0]) from None
         raise
+    finally:
+        for number in () if received else handled:  # uvloop leaves a handler behind that ignores the signal
+            signal.signal(number, signal.SIG_DFL)
 
 
-async def _cancelled_by_signals(main: Coroutine[Any, Any, T], received: list[int]) -> T:
+async def _cancelled_by_signals(main: Coroutine[Any, Any, T], handled: list[signal.Signals], received: list[int]) -> T:
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
 
@@ -171,7 +176,6 @@ async def _cancelled_by_signals(main: Coroutine[Any, Any, T], received: list[int
         elif number is signal.SIGTERM:  # SIGHUP may come from both the shell and the kernel
             os._exit(128 + number)
 
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is signal.SIG_DFL and threading.current_thread() is threading.main_thread():
-            loop.add_signal_handler(number, end, number)
+    for number in handled:
+        loop.add_signal_handler(number, end, number)
     return await main

@@ -85,3 +85,12 @@ def test_a_member_that_is_ended_commits_and_leaves_its_group(
     assert run(["group", "show", group, "-o", "json", *address]) == 0
     shown = json.loads(capfd.readouterr().out)
     assert (shown["members"], shown["partitions"][0]["committed"]) == ([], 1)
+
+
+def test_signals_work_again_after_a_connection_to_the_cluster() -> None:
+    """`ottla status -w` and others run one event loop after another."""
+    program = (
+        "import asyncio, signal; from ottla.cli.sdk import run_async; run_async(asyncio.sleep(0)); "
+        "signal.raise_signal(signal.SIGTERM)"
+    )
+    assert subprocess.run([sys.executable, "-c", program], timeout=60).returncode == -signal.SIGTERM
