@@ -17,7 +17,7 @@ from ..sdk import with_client
 from .certificate_findings import certificate_problems
 from .kafka_probe import kafka_addresses, probe_kafka
 from .queue_findings import queue_problems
-from .status import describe_stranger, is_behind, lost_voters, spare_voters, voters_of
+from .status import describe_stranger, is_behind, lost_voters, replaced_nodes, spare_voters, voters_of
 from .upgrade import RETIRE_LEVEL, answers_of, is_usable, mixed_for_s
 
 if TYPE_CHECKING:
@@ -71,7 +71,8 @@ async def _look(client: "Client") -> list[Finding]:
     tried = [
         node.endpoint for node in cluster.nodes if node.endpoint.kafka_port is not None and node.details is not None
     ]
-    known_id = None if await client.admin.security_mode() == "on" else cluster.cluster_id
+    has_quorum = cluster.quorum_leader is not None and spare_voters(cluster) >= 0  # or nobody can tell the mode
+    known_id = cluster.cluster_id if has_quorum and await client.admin.security_mode() != "on" else None
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
     told = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
     overdue = [*_overdue(transactions, client.cluster.clock.now_ms())]
@@ -136,7 +137,7 @@ def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -
 
 
 def _nodes(cluster: "ClusterDescription") -> Iterator[Finding]:
-    replaced = _replaced(cluster)
+    replaced = replaced_nodes(cluster)
     there = [f"{each.endpoint.host}:{each.endpoint.port}" for each in cluster.nodes if each.details is not None]
     for node in cluster.nodes:
         if node.other_cluster is not None:
@@ -152,14 +153,6 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[Finding]:
         else:
             yield from _node(node)
     yield from _releases(cluster)
-
-
-def _replaced(cluster: "ClusterDescription") -> dict[int, int]:
-    """Return the nodes at whose address another one runs now, and that one."""
-    endpoints = [each.endpoint for each in cluster.nodes]
-    running = {(each.host, each.port): each.broker_id for each in endpoints if not each.fenced}
-    found = {each.broker_id: running.get((each.host, each.port)) for each in endpoints if each.fenced}
-    return {old: new for old, new in found.items() if new is not None}
 
 
 def _releases(cluster: "ClusterDescription") -> Iterator[Finding]:
@@ -288,7 +281,7 @@ def _few_have(names: list[str]) -> str:
 
 
 def _kafka(cluster: "ClusterDescription", kafka: Mapping[int, str | None]) -> Iterator[Finding]:
-    replaced = _replaced(cluster)
+    replaced = replaced_nodes(cluster)
     endpoints = [node.endpoint for node in cluster.nodes if node.endpoint.broker_id not in replaced]
     without = [f"n{each.broker_id}" for each in endpoints if each.kafka_port is None]
     if without and len(without) < len(endpoints):

@@ -2,7 +2,7 @@
 
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table
@@ -78,8 +78,18 @@ def describe_all(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ..
         "under_replicated": sum(row["under_replicated"] for row in summaries),
         "leaderless": sum(row["leaderless"] for row in summaries),
         "nodes": [describe_node(node, cluster) for node in cluster.nodes],
-        "problems": [*lost_voters(cluster), *map(describe_stranger, strangers(cluster))],
+        "problems": list(_problems(cluster)),
     }
+
+
+def _problems(cluster: "ClusterDescription") -> Iterator[str]:
+    if cluster.quorum_leader is None:
+        yield "The quorum has no leader, so the figures of partitions may be out of date. For the remedy: ottla doctor"
+    yield from lost_voters(cluster)
+    for old, new in replaced_nodes(cluster).items():
+        if old not in voters_of(cluster):
+            yield f"n{old} is gone: n{new} runs at its address. To remove it: ottla node decommission {old}"
+    yield from map(describe_stranger, strangers(cluster))
 
 
 def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
@@ -116,6 +126,14 @@ def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
         if answer_of(node) is not None and number not in places.values() and address in places:
             found[places[address]] = number
     return found
+
+
+def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
+    """Return the nodes at whose address another one runs now, and that one."""
+    endpoints = [each.endpoint for each in cluster.nodes]
+    running = {(each.host, each.port): each.broker_id for each in endpoints if not each.fenced}
+    found = {each.broker_id: running.get((each.host, each.port)) for each in endpoints if each.fenced}
+    return {old: new for old, new in found.items() if new is not None}
 
 
 def lost_voters(cluster: "ClusterDescription") -> list[str]:
