@@ -13,6 +13,7 @@ from ..problems import NotFound
 from ..sdk import with_client
 from .partitions import report, until_moved
 from .rebalance import COLUMNS, machines_of, racks_of, replicas_of, row_of
+from .second_node import second_node_warning
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -36,7 +37,10 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
 
     async def work(client: "Client") -> None:
         name, nodes, cluster = await _choose(client, where)
-        leads = sum(state.leader in nodes for topic in await client.admin.list_topics() for state in topic.partitions)
+        topics = await client.admin.list_topics()
+        leads = sum(state.leader in nodes for topic in topics for state in topic.partitions)
+        if warning := second_node_warning(name, nodes, cluster, topics):
+            talk(warning)
         if dry_run:
             talk(f"Would drain {name}: {counted(leads, 'partition')} would be led by others.")
             return
