@@ -17,11 +17,12 @@ from .second_node import second_node_warning
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
-    from ottla.client.administration.rebalancing import Move
+    from ottla.client.administration.rebalancing import Move, Place
     from ottla.client.client import Client
 
 FENCE_WAIT_S = 30.0
 POLL_S = 0.1
+NAMES_MAX = 5
 
 
 class Chosen(NamedTuple):
@@ -30,6 +31,15 @@ class Chosen(NamedTuple):
     name: str  # for messages: n2, or the machine's name
     nodes: tuple[int, ...]
     cluster: "ClusterDescription"
+
+
+class Plan(NamedTuple):
+    """How replicas leave the chosen nodes."""
+
+    chosen: Chosen
+    moves: "list[Move]"
+    under_way: "list[Place]"  # partitions that an earlier command began to move away
+    leaderless: list[str]  # partitions there that cannot be copied now
 
 
 def drain(servers: str, where: str, dry_run: bool) -> None:
@@ -84,21 +94,24 @@ def decommission(
     Stopped nodes without replicas leave the cluster. The node ``by`` gets the replicas, if it is given. Raises
     OttlaError if the other nodes are too few.
     """
-    chosen, moves = with_client(servers, lambda client: _plan(client, where, by))
-    name, nodes, cluster = chosen
-    if moves:
-        show_rows([row_of(move) for move in moves], COLUMNS, output)
+    plan = with_client(servers, lambda client: _plan(client, where, by))
+    name, nodes, cluster = plan.chosen
+    if plan.moves:
+        show_rows([row_of(move) for move in plan.moves], COLUMNS, output)
+    if plan.leaderless:
+        talk(_leaderless_warning(plan.leaderless))
+    moving = len({*(move.place for move in plan.moves), *plan.under_way})
     stays = next(filter(None, (why_it_stays(cluster, node, name) for node in nodes)), None)
-    leaves = stays is None and (watch or not moves)
+    leaves = stays is None and (watch or not moving)
     if dry_run:
         then = f" The cluster would forget {name}." if leaves else ""
-        talk(f"{counted(len(moves), 'replica')} would leave {name}.{then} Nothing changed.")
+        talk(f"{counted(moving, 'replica')} would leave {name}.{then} Nothing changed.")
         return
-    question = f"Move {counted(len(moves), 'replica')} away from {name}, and let it lead no partitions?"
+    question = f"Move {counted(moving, 'replica')} away from {name}, and let it lead no partitions?"
     if leaves:
         question += f" The cluster then forgets {name}, and its data directory can never join again."
     confirm(question, yes)
-    with_client(servers, lambda client: _carry_out(client, chosen, moves, watch))
+    with_client(servers, lambda client: _carry_out(client, plan, watch))
     if leaves:
         for node in nodes:
             with_client(servers, partial(_retire, node=node))
@@ -107,6 +120,15 @@ def decommission(
     if watch:
         talk(f"{name} has no replicas any more. You can stop it.")
     talk(stays or f"When they are moved, repeat this command to remove {name} from the cluster.")
+
+
+def _leaderless_warning(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_MAX:,} more" if len(names) > NAMES_MAX else ""
+    return (
+        f"Warning: {', '.join(names[:NAMES_MAX])}{more} {'has' if len(names) == 1 else 'have'} no leader, so nothing "
+        "can be copied and the move waits. Start the nodes of the replicas.\n"
+        "If their disks are lost, give up the records while the move waits: ottla partition elect TOPIC --unclean"
+    )
 
 
 def why_it_stays(cluster: "ClusterDescription", node: int, name: str = "") -> str | None:
@@ -135,7 +157,7 @@ async def _retire(client: "Client", node: int) -> None:
     await client.admin.retire_node(node)
 
 
-async def _plan(client: "Client", where: str, by: int | None) -> "tuple[Chosen, list[Move]]":
+async def _plan(client: "Client", where: str, by: int | None) -> Plan:
     from ottla.client.administration.rebalancing import DoesNotFit, vacate
     from ottla.log.model import BrokerId
 
@@ -149,7 +171,8 @@ async def _plan(client: "Client", where: str, by: int | None) -> "tuple[Chosen, 
             why = "it is the same node" if by in nodes else "it is drained, or does not run"
             hint = "" if by in nodes else f"Start it, or bring it back: ottla node undrain {by}"
             raise OttlaError(f"n{by} cannot take over from {name}: {why}.", code="OTTLA-NODE-AWAY", hint=hint)
-    partitions = replicas_of(await client.admin.list_topics(current=True))
+    topics = await client.admin.list_topics(current=True)
+    partitions = replicas_of(topics)
     try:
         leaving = [BrokerId(node) for node in nodes]
         moves = vacate(partitions, racks, leaving, None if by is None else BrokerId(by), machines_of(endpoints))
@@ -159,19 +182,23 @@ async def _plan(client: "Client", where: str, by: int | None) -> "tuple[Chosen, 
             code="OTTLA-DOES-NOT-FIT",
             hint="Add a node, or lower the replication of these topics with ottla partition move.",
         ) from reason
-    return chosen, moves
+    held = [(topic.name, state) for topic in topics for state in topic.partitions if {*state.replicas} & {*nodes}]
+    under_way = [(topic, state.partition) for topic, state in held if {*state.removing} & {*nodes}]
+    leaderless = [f"{topic}-{state.partition}" for topic, state in held if state.leader is None]
+    return Plan(chosen, moves, under_way, leaderless)
 
 
-async def _carry_out(client: "Client", chosen: Chosen, moves: "list[Move]", watch: bool) -> None:
-    for node in chosen.nodes:
+async def _carry_out(client: "Client", plan: Plan, watch: bool) -> None:
+    for node in plan.chosen.nodes:
         await client.admin.drain_node(node)
-    if not moves:
-        talk(f"{chosen.name} is drained, and has no replicas.")
+    if not plan.moves and not plan.under_way:
+        talk(f"{plan.chosen.name} is drained, and has no replicas.")
         return
-    asked = {move.place: list(move.after) for move in moves}
-    report(await client.admin.move_partitions(asked))
+    asked = {move.place: list(move.after) for move in plan.moves}
+    if asked:
+        report(await client.admin.move_partitions(asked))
     if watch:
-        await until_moved(client, asked)
+        await until_moved(client, {**dict.fromkeys(plan.under_way), **asked})
     else:
         talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
 
