@@ -52,7 +52,10 @@ from .lifecycle.startup import (
     make_desk,
     read_secret,
 )
+from .observability.cluster_state import ClusterState
 from .observability.metrics import Metrics
+from .observability.quorum_syncs import timing_syncs
+from .observability.running_out import RunningOut
 from .security.http_logins import HttpLogins
 from .security.issuer.tokens import issued_tokens
 from .security.remembered_mode import RememberedMode
@@ -236,6 +239,10 @@ class Node:
         kafka = [] if self._kafka is None else self._kafka.door.plain_clients()
         return self._certificate.describe(self.parts.manager.image.security, [*self._http.plain_clients(), *kafka])
 
+    def _certificate_expires_ms(self) -> int | None:
+        loaded = None if self.certificates is None else self.certificates.now
+        return None if loaded is None else loaded.expires_ms
+
     def _follow_mode(self) -> None:
         """Get a certificate as soon as the cluster's mode asks for it."""
         assert self._certificate is not None
@@ -328,7 +335,7 @@ class Node:
             self.clock,
             self.chance,
             PeerSession(session, self._peer_tls),
-            self._workers.run_for_raft,
+            timing_syncs(self._workers.run_for_raft, self.clock, self.metrics.quorum_syncs),
             self._workers.run_for_logs,
             self._set_log_level,
             self.certificates,
@@ -356,6 +363,8 @@ class Node:
             describe_tls=self._describe_tls,
         )
         self.metrics.add_gauges(report)
+        self.metrics.registry.register(ClusterState(report.view, self.version))
+        self.metrics.registry.register(RunningOut(self._certificate_expires_ms, report.directories, self.clock))
         return parts
 
     def _serve(self, parts: Parts, run: RunRegistration) -> None:

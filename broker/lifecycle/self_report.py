@@ -12,6 +12,7 @@ from ottla.protocol.records import DescribeNodeResponse, TlsDescription
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.peers.levels import KNOWN
 
+from ..observability.cluster_state import View
 from ..replication.replica import Replica
 from .assembly import Parts
 
@@ -87,6 +88,15 @@ class SelfReport:
             open_level=level_to_use(parts.manager.image),
             tls=self._describe_tls(),
         )
+
+    def view(self) -> View:
+        """Return what this node knows of its cluster now."""
+        parts = self._parts
+        return View(parts.manager.image, parts.voters.keys(), parts.quorum.leader_id is not None)
+
+    def directories(self) -> list[Path]:
+        """Return the data directory, and the log directories that are in service."""
+        return [self._path, *(manager.path for manager in self._parts.logs.healthy)]
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield name, description and value of the gauges for a scrape. Call ``renew`` before."""

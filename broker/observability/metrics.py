@@ -36,10 +36,10 @@ class Seconds:
         """The number of durations in each bucket."""
         return self._counts.copy()
 
-    def add_to(self, family: HistogramMetricFamily, label: str) -> None:
-        """Add the buckets to ``family`` under ``label``, cumulative as Prometheus expects them."""
+    def add_to(self, family: HistogramMetricFamily, *labels: str) -> None:
+        """Add the buckets to ``family`` under ``labels``, cumulative as Prometheus expects them."""
         bounds = [*map(str, BUCKETS_S), "+Inf"]
-        family.add_metric([label], list(zip(bounds, accumulate(self._counts), strict=True)), self._sum_s)
+        family.add_metric(labels, list(zip(bounds, accumulate(self._counts), strict=True)), self._sum_s)
 
 
 class Metrics:
@@ -57,6 +57,8 @@ class Metrics:
         self.bytes_to_consumers = 0
         self.bytes_to_replicas = 0
         self._request_seconds: dict[str, Seconds] = {}
+        self.quorum_syncs = Seconds()
+        self.loop_lag = Seconds()
         self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
         ProcessCollector(registry=self.registry)  # CPU, memory and open files, under their usual names for Prometheus
         self._sources: list[Gauges] = []
@@ -94,6 +96,12 @@ class Metrics:
         for api, seconds in self._request_seconds.items():
             seconds.add_to(taken, api)
         yield taken
+        syncs = HistogramMetricFamily("ottla_fsync_seconds", "Time to sync a log to its disk", labels=["log"])
+        self.quorum_syncs.add_to(syncs, "quorum")
+        yield syncs
+        lag = HistogramMetricFamily("ottla_loop_lag_seconds", "Delay of a timer that is due every five seconds")
+        self.loop_lag.add_to(lag)
+        yield lag
         for source in self._sources:
             for name, description, value in source.gauges():
                 yield GaugeMetricFamily(name, description, value=value)

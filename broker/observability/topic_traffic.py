@@ -112,12 +112,14 @@ class History:
         self._produces = metrics.counts_of("produce")
 
     async def run(self) -> None:
-        """Note each step until cancelled."""
+        """Note each step until cancelled. The same timer measures the loop's lag, so that this needs no other one."""
         loop = asyncio.get_running_loop()
         before_s = loop.time()
         while True:
+            due_s = loop.time() + STEP_S
             await asyncio.sleep(STEP_S)
             now_s = loop.time()
+            self._metrics.loop_lag.observe(max(0.0, now_s - due_s))
             self.note(now_s - before_s)
             before_s = now_s
 

@@ -27,15 +27,28 @@ scrape_configs:
 RULES = """\
 groups:
   - name: ottla
+    interval: 15s
     rules:
       - alert: OttlaNodeDown
         expr: up{job="ottla"} == 0
         for: 5m
+      - alert: OttlaNodeSilent
+        expr: max by (id) (ottla_node_silent) > 0
+        for: 5m
+      - alert: OttlaNoSpareVoter
+        expr: max(ottla_quorum_spare) < 1 and max(ottla_quorum_voters) > 2
+        for: 10m
       - alert: OttlaNoQuorumLeader
         expr: sum(ottla_raft_is_leader) < 1
         for: 30s
       - alert: OttlaElections
         expr: max(changes(ottla_raft_term[10m])) >= 3
+      - alert: OttlaSlowQuorumDisk
+        expr: histogram_quantile(0.99, rate(ottla_fsync_seconds_bucket{log="quorum"}[5m])) > 0.1
+        for: 10m
+      - alert: OttlaNodeStalls
+        expr: histogram_quantile(0.99, rate(ottla_loop_lag_seconds_bucket[5m])) > 0.2
+        for: 10m
       - alert: OttlaPartitionWithoutLeader
         expr: max(ottla_partitions_leaderless) > 0
         for: 30s
@@ -46,6 +59,9 @@ groups:
         expr: ottla_log_directories_failed > 0
       - alert: OttlaLogDamaged
         expr: ottla_log_damaged > 0
+      - alert: OttlaDiskLow
+        expr: ottla_disk_free_ratio < 0.15
+        for: 10m
       - alert: OttlaDiskFull
         expr: ottla_disk_room_bytes < 5e9 or predict_linear(ottla_disk_room_bytes[6h], 86400) < 0
         for: 10m
@@ -60,6 +76,15 @@ groups:
       - alert: OttlaLagGrows
         expr: kafka_consumergroup_lag_sum > 10000 and deriv(kafka_consumergroup_lag_sum[30m]) > 0
         for: 30m
+      - alert: OttlaCertificateExpires
+        expr: ottla_tls_expires_seconds < 21 * 86400
+        for: 10m
+      - alert: OttlaMixedReleases
+        expr: count(count by (version) (ottla_build_info)) > 1
+        for: 7d
+      - alert: OttlaUpgradeUnfinished
+        expr: max(ottla_release_level) > max(ottla_cluster_level)
+        for: 7d
       - alert: OttlaBackupOld
         expr: min(ottla_backup_age_seconds) > 93600
       - alert: OttlaJobsGivenUp

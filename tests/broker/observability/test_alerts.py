@@ -15,6 +15,7 @@ FUNCTIONS = {
     "and",
     "by",
     "changes",
+    "count",
     "deriv",
     "histogram_quantile",
     "increase",
@@ -24,7 +25,7 @@ FUNCTIONS = {
     "predict_linear",
     "rate",
 }
-FROM_PROMETHEUS = {"up", "sum", "le"}
+FROM_PROMETHEUS = {"up", "sum", "le", "id", "version"}
 
 
 def rules() -> list[dict[str, Any]]:
