@@ -205,7 +205,7 @@ async def _watch_moves(client: "Client", moves: Mapping[Place, Sequence[int] | N
         left = sum(size for size in known if size is not None)
         more = "" if None not in known else " and more"
         moving = f"{len(pending)} of {counted(len(moves), 'partition')} still moving"
-        line = f"{moving}; about {show_bytes(left)}{more} left to copy."
+        line = f"{moving}; about {show_bytes(left)}{more} left to copy." if left or not more else f"{moving}."
         most = max(most, left)
         if bar.drawn:
             bar.to(most - left, total=most, note=f"{moving}{more}")

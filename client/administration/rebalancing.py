@@ -107,9 +107,8 @@ class _Layout:
                 if broker not in self.racks if leaving is None else broker in leaving:
                     target = self._least_held(place, broker)
                     if target is None:
-                        raise DoesNotFit(
-                            f"{place[0]}-{place[1]} has {len(replicas)} replicas, but only {where} are available"
-                        )
+                        count = "1 replica" if len(replicas) == 1 else f"{len(replicas)} replicas"
+                        raise DoesNotFit(f"{place[0]}-{place[1]} has {count}, but only {where} are available")
                     self._replace(place, broker, target)
 
     def part_racks(self) -> None:
