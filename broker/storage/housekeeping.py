@@ -244,7 +244,7 @@ class Housekeeper:
 
     async def _try_to_clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
         """Compact one log. Returns whether it is cleaner now."""
-        name = partition_log.topic_partition
+        name, moves = partition_log.topic_partition, partition_log.moves
         try:
             return await self._clean(partition_log, plan)
         except CorruptBatch as error:
@@ -253,10 +253,14 @@ class Housekeeper:
         except LogError as error:
             log.warning("cleaning.failed", partition=str(name), problem=str(error))
         except OSError as error:
-            if self._high_watermark(partition_log) is not None and not isinstance(error, FileNotFoundError):
+            if self._is_in_place(partition_log, moves) and not isinstance(error, FileNotFoundError):
                 log.warning("cleaning.failed", partition=str(name), problem=str(error))
                 partition_log.storage_failed(error)
         return False
+
+    def _is_in_place(self, partition_log: PartitionLog, moves: int) -> bool:
+        """Return whether the log is still in use, and in the directory that it had after so many moves."""
+        return self._high_watermark(partition_log) is not None and partition_log.moves == moves
 
     async def _clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
         cuts, last_batches = partition_log.cuts, partition_log.last_batches()
@@ -294,13 +298,13 @@ class Housekeeper:
         if await self._run_blocking(self._logs.room_bytes) < needed:
             log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
             return False
-        interval = partition_log.config.index_interval_bytes
+        interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
         rewriting = Rewriting(self._storage, [Source.of(s) for s in group], rules, interval, stats)
         await self._in_pieces(rewriting.run())
         new = rewriting.segment
         if new is None:
             return True
-        if self._high_watermark(partition_log) is None or not partition_log.prepare_swap(group, new):
+        if not self._is_in_place(partition_log, moves) or not partition_log.prepare_swap(group, new):
             new.close()
             await self._run_blocking(new.delete)
             return False

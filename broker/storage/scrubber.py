@@ -135,6 +135,7 @@ class Scrubber:
     async def _scrub_segment(self, replica: Replica, segment: Segment) -> None:
         partition_log = replica.log
         cuts, epochs, source = partition_log.cuts, partition_log.epochs, Source.of(segment)
+        moves = partition_log.moves
         try:
             gaps = await self._run_blocking(lambda: partition_log.has_gaps)
             await self._in_pieces(scrub(self._storage, [source], epochs, gaps=gaps))
@@ -142,7 +143,8 @@ class Scrubber:
             if segment in partition_log.segments:
                 await self._give_up(replica, cuts, error)
         except OSError as error:
-            self._disk_failed(replica, error)
+            if partition_log.moves == moves:  # otherwise the error is of a disk that the log has left
+                self._disk_failed(replica, error)
         else:
             self.scrubbed_bytes += source.size_bytes
 

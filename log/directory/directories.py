@@ -14,12 +14,13 @@ from ..config import LogConfig
 from ..environment.chance import Chance
 from ..environment.clock import Clock
 from ..environment.run_blocking import RunBlocking
-from ..environment.storage import Storage
+from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
 from .directory_identity import Owner, claim, read_known, write_known
+from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Stray
 
 
@@ -27,7 +28,7 @@ class LogDirectories:
     """The partition logs of several directories, with the interface of a LogManager.
 
     ``broken`` has the directories that could not be opened, with the reason. ``lost`` has directories that the node
-    once had and now misses.
+    once had and now misses. ``unused`` has the files that moves of an earlier run have left, which may be deleted.
     """
 
     def __init__(
@@ -36,6 +37,7 @@ class LogDirectories:
         broken: Mapping[Path, str],
         lost: Sequence[str],
         remember: Callable[[], None],
+        unused: Sequence[Path] = (),
     ) -> None:
         """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost."""
         assert managers
@@ -43,6 +45,7 @@ class LogDirectories:
         self.managers = list(managers)
         self.broken = dict(broken)
         self.lost = list(lost)
+        self.unused = list(unused)
         self.on_failed: Callable[[LogManager], None] = _nothing
         self._registered = False  # once true, a partition without a directory is new
         self._lock = threading.Lock()  # several executors open logs
@@ -85,12 +88,18 @@ class LogDirectories:
         unopened = {str(path) for path in broken}
         lost = [path for directory_id, path in known.items() if directory_id not in present and path not in unopened]
         kept = {directory_id: path for directory_id, path in known.items() if path in unopened}
+        moves = InterruptedMoves(storage, managers, any_broken=bool(broken), any_lost=bool(lost))
+        try:
+            moves.settle()
+        except OSError as error:
+            raise StorageFailed(f"a move between log directories cannot be finished: {error}") from error
 
         def remember() -> None:
+            moves.losses_reported()
             if known != kept | present:
                 write_known(storage, data, kept | present)
 
-        return cls(managers, broken, lost, remember)
+        return cls(managers, broken, lost, remember, moves.unused)
 
     @property
     def healthy(self) -> list[LogManager]:
@@ -168,6 +177,16 @@ class LogDirectories:
         """Return the directory that has the partition's log, or None if no directory is known to have it."""
         home = self._homes.get(topic_partition)
         return None if home is None else home.path
+
+    def home_of(self, topic_partition: TopicPartition) -> LogManager | None:
+        """Return the manager of the directory that ``path_of`` names."""
+        return self._homes.get(topic_partition)
+
+    def hand_over(self, log: PartitionLog, target: LogManager, files: Sequence[File]) -> None:
+        """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
+        self._homes[log.topic_partition].hand_over(log, target, files)
+        with self._lock:
+            self._homes[log.topic_partition] = target
 
     def begin_anew(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
         """Set a damaged log aside, so that an empty one can replace it. Blocks."""

@@ -3,8 +3,10 @@
 They also cover logs that are not open yet.
 """
 
+import threading
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from ..environment.storage import Storage
 from ..model import Offset, TopicPartition
@@ -18,6 +20,20 @@ from ..partition.checkpoint import (
 from ..partition.partition_log import PartitionLog
 
 Offsets = dict[TopicPartition, Offset]
+
+
+class LogOffsets(NamedTuple):
+    """The entries of one log in the four checkpoints."""
+
+    recovery_point: Offset
+    high_watermark: Offset
+    log_start: Offset
+    first_dirty: Offset
+
+    @classmethod
+    def of(cls, log: PartitionLog, high_watermark: Offset) -> "LogOffsets":
+        """Return the log's present offsets."""
+        return cls(log.recovery_point, high_watermark, log.log_start_offset, _first_dirty(log))
 
 
 class DirectoryCheckpoints:
@@ -34,6 +50,7 @@ class DirectoryCheckpoints:
         self._recovery_point_file = OffsetCheckpoint(storage, path / RECOVERY_POINT_FILE)
         self._log_start_file = OffsetCheckpoint(storage, path / LOG_START_FILE)
         self._cleaned_file = OffsetCheckpoint(storage, path / CLEANED_FILE)
+        self._starts_lock = threading.Lock()  # for changes of log_starts and first_dirty that depend on their content
         self.log_starts = self._log_start_file.read()
         self.first_dirty = self._cleaned_file.read()
         self.high_watermarks = self._high_watermark_file.read()
@@ -72,6 +89,24 @@ class DirectoryCheckpoints:
         if self.first_dirty.pop(topic_partition, None) is not None:
             self._cleaned_file.write(lambda: dict(self.first_dirty))
 
+    def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
+        """Write the checkpoints of a log that is about to move here."""
+        self.recovery_points[topic_partition] = offsets.recovery_point
+        self.write_recovery_points()
+        self.write_high_watermarks({topic_partition: offsets.high_watermark})
+        self.expect_start(topic_partition, offsets.log_start)
+        self._write_one(self._cleaned_file, self.first_dirty, topic_partition, offsets.first_dirty)
+
+    def expect_start(self, topic_partition: TopicPartition, log_start: Offset) -> None:
+        """Write the start offset of a log that is about to move here, unless the file has it."""
+        self._write_one(self._log_start_file, self.log_starts, topic_partition, log_start)
+
+    def _write_one(self, file: OffsetCheckpoint, known: Offsets, name: TopicPartition, offset: Offset) -> None:
+        if known.get(name, 0) != offset:
+            with self._starts_lock:
+                file.write(lambda: {**known, name: offset})
+                known[name] = offset
+
     def write_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
         """Store these high watermarks and write all of them."""
         self.high_watermarks.update(high_watermarks)
@@ -83,11 +118,12 @@ class DirectoryCheckpoints:
 
     def write_log_starts(self) -> None:
         """Write log start offsets, and first dirty offsets of compacted logs, if any has changed."""
-        logs = list(self._logs())
-        self._write_moved(self._log_start_file, self.log_starts, lambda log: log.log_start_offset)
-        for log in logs:
-            log.written_log_start = self.log_starts.get(log.topic_partition, Offset(0))
-        self._write_moved(self._cleaned_file, self.first_dirty, _first_dirty)
+        logs = set(self._logs())
+        with self._starts_lock:
+            self._write_moved(self._log_start_file, self.log_starts, lambda log: log.log_start_offset)
+            for log in logs.intersection(self._logs()):  # a log may have moved to another directory meanwhile
+                log.written_log_start = self.log_starts.get(log.topic_partition, Offset(0))
+            self._write_moved(self._cleaned_file, self.first_dirty, _first_dirty)
 
     def _capture_recovery_points(self) -> Offsets:
         for log in self._logs():

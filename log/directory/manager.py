@@ -1,8 +1,8 @@
 """One data directory: its partition logs, their checkpoints, and background flushing."""
 
 import re
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,7 +10,7 @@ from ..environment.chance import Chance
 from ..environment.clock import Clock
 from ..environment.failpoints import failpoint
 from ..environment.run_blocking import RunBlocking
-from ..environment.storage import Storage
+from ..environment.storage import File, Storage
 from ..errors import CorruptCheckpoint, CorruptLog, InconsistentTopicId, LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import (
@@ -22,7 +22,7 @@ from ..partition.checkpoint import (
 from ..partition.data_directory import UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
-from .directory_checkpoints import DirectoryCheckpoints
+from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 from .flusher import Flusher
 
 RESERVE_BYTES = 128 << 20
@@ -154,7 +154,7 @@ class LogManager:
             if self._checkpoints.recovery_points.get(topic_partition):
                 self._note_loss(Quarantined(topic_partition, topic_id, directory, f"{directory} is gone"))
             elif topic_partition not in self._checkpoints.unreported:
-                self._forget(topic_partition)
+                self.forget(topic_partition)
         try:
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
         except CorruptLog as error:
@@ -231,7 +231,7 @@ class LogManager:
         target = self._free_path(topic_partition, str(topic_id or "unknown"), STRAY_SUFFIX)
         self._storage.replace(self.path / str(topic_partition), target)
         self._storage.sync_directory(self.path)
-        self._forget(topic_partition)
+        self.forget(topic_partition)
         if (stray := Stray.at(target)) is not None:
             self._strays[target] = stray._replace(
                 delete_delay_ms=None if log is None else log.config.file_delete_delay_ms
@@ -285,9 +285,31 @@ class LogManager:
                 return path
             number += 1
 
-    def _forget(self, topic_partition: TopicPartition) -> None:
+    def forget(self, topic_partition: TopicPartition) -> None:
+        """Remove the checkpoints of a partition whose log is not in this directory. Blocks. Raises OSError."""
         self._closed_cleanly.discard(topic_partition)
         self._checkpoints.forget(topic_partition)
+
+    # Moves between directories (log_move.py)
+
+    def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
+        """Write the checkpoints of a log that is about to move here. Blocks. Raises OSError."""
+        self._checkpoints.expect(topic_partition, offsets)
+
+    def expect_start(self, topic_partition: TopicPartition, log_start: Offset) -> None:
+        """Write the start offset of such a log again if it has changed. Only then it blocks. Raises OSError."""
+        self._checkpoints.expect_start(topic_partition, log_start)
+
+    def hand_over(self, log: PartitionLog, target: "LogManager", files: Sequence[File]) -> None:
+        """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
+        name = log.topic_partition
+        del self._logs[name]
+        log.continue_in(target.path / str(name), target._shared, files)
+        target._logs[name] = log
+
+    def guarded(self, *, fatal: bool = False) -> AbstractContextManager[None]:
+        """Translate errors of the storage, and mark the directory as failed. See ``DataDirectory.guarded``."""
+        return self._shared.guarded(fatal)
 
     # Checkpoints
 

@@ -19,7 +19,7 @@ class Durability:
     """Syncs one log.
 
     Invariant: the recovery point never passes records whose epochs, producer snapshots and indexes recovery would miss.
-    ``sync`` and ``settle_promise`` run in executors, everything else on the event loop.
+    ``sync``, ``settle_promise`` and ``wait_for_syncs`` run in executors, everything else on the event loop.
     """
 
     def __init__(
@@ -42,6 +42,7 @@ class Durability:
         self._promise_from = self._end  # records below may have been acknowledged without a sync
         self._sync_lock = threading.Lock()  # the background flush and acknowledgements sync from two executors
         self.closed = False
+        self.held = False  # syncs and changes of the promise do nothing while this is true
 
     @property
     def _end(self) -> Offset:
@@ -56,7 +57,7 @@ class Durability:
 
     def _sync(self) -> Offset:
         point = self._sync_point
-        if self.closed:
+        if self.closed or self.held:
             return point.recovery_point
         began = point.begin()
         end = self._end
@@ -89,6 +90,18 @@ class Durability:
         if written:
             self._segments.note_names_changed()
 
+    def wait_for_syncs(self) -> None:
+        """Return when the sync or the change of the promise that is running has ended."""
+        with self._sync_lock:
+            pass
+
+    def continue_in(self, directory: Path, shared: DataDirectory) -> None:
+        """Use another directory from now on. Syncs must be held."""
+        assert self.held
+        self._directory = directory
+        self._shared = shared
+        self.promise.continue_in(directory)
+
     def lower_recovery_point(self, offset: Offset) -> None:
         """Lower the checkpointed recovery point before synced records are truncated.
 
@@ -120,9 +133,9 @@ class Durability:
 
         It is written only once all records acknowledged without a sync are durable.
         """
-        if self.closed or self.promise.given == wanted:
-            return
-        with self._shared.guarded():
+        with self._sync_lock, self._shared.guarded():
+            if self.closed or self.held or self.promise.given == wanted:
+                return
             if not wanted:
                 self.promise.take_back()
             elif self._sync_point.recovery_point >= min(self._promise_from, self._end):

@@ -62,6 +62,11 @@ class EpochFile:
         with suppress(OSError):
             self._write(self.cache)
 
+    def continue_in(self, directory: Path) -> None:
+        """Use the file in ``directory`` from now on. It has the present epochs, but may not be synced."""
+        self._directory = directory
+        self.is_saved, self._synced = True, False
+
     def sync(self) -> None:
         """Sync the file but not its name: the caller must sync the directory. Call it from an executor."""
         if self._synced:

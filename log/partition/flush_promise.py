@@ -20,6 +20,10 @@ class FlushPromise:
         self._directory = directory
         self.given = storage.exists(directory / PROMISE_FILE)
 
+    def continue_in(self, directory: Path) -> None:
+        """Use ``directory`` from now on, which has a durable copy of the promise if it is given."""
+        self._directory = directory
+
     def give(self) -> None:
         """Write the promise, after all records that were appended before acknowledgements waited are synced.
 

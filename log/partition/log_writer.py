@@ -56,6 +56,7 @@ class LogWriter(LogView):
         self.first_dirty_offset = self.log_start_offset  # below it, each key was unique after the last cleaning
         self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
         self.cuts = 0  # number of truncations; background work compares it to notice one
+        self.moves = 0  # number of moves to another directory, for the same purpose
         self._producers.expiration_ms = data_directory.producer_expiration_ms
         self._snapshots = recovered.snapshots
         self._is_settled = recovered.is_settled  # nothing has changed since the last clean stop

@@ -7,14 +7,14 @@ exception. Truncating synced records waits for two small syncs, and a roll soon 
 must not bring those records back among later ones.
 """
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ..config import LogConfig
 from ..environment.clock import Clock
 from ..environment.failpoints import failpoint
-from ..environment.storage import Storage
+from ..environment.storage import File, Storage
 from ..errors import StorageFailed, StorageFull
 from ..model import Offset, TopicId, TopicPartition
 from ..segment.segment import Segment
@@ -22,6 +22,7 @@ from .checkpoint import bind_to_topic
 from .damage_note import condemn, refuse_condemned
 from .data_directory import DataDirectory
 from .log_writer import AppendResult, LogWriter
+from .pending_swap import PendingSwap
 from .recovery import OFFSET_MAX, recover
 from .swap import finish_swaps, is_compacted
 
@@ -156,6 +157,46 @@ class PartitionLog(LogWriter):
         Returns False if the log was truncated meanwhile; ``new`` is deleted then.
         """
         return not self._durability.closed and self._swap.finish(old, new)
+
+    @property
+    def is_swapping(self) -> bool:
+        """Whether a cleaned segment is between ``prepare_swap`` and ``swap``."""
+        return self._swap.segment is not None
+
+    @contextmanager
+    def syncs_held(self) -> Iterator[None]:
+        """Let ``sync`` and ``settle_flush`` do nothing meanwhile. Afterwards, their callers must call them again.
+
+        Once ``wait_for_syncs`` has returned, the recovery point does not rise, and no sync uses the log's files.
+        """
+        self._durability.held = True
+        try:
+            yield
+        finally:
+            self._durability.held = False
+
+    def wait_for_syncs(self) -> None:
+        """Wait for a sync that is running. Blocks."""
+        self._durability.wait_for_syncs()
+
+    def continue_in(self, directory: Path, shared: DataDirectory, files: Sequence[File]) -> None:
+        """Use the copy of the log in ``directory`` from now on. ``files`` has the open file of each segment.
+
+        Syncs must be held. The copy must be complete and durable below the recovery point, and the checkpoint of
+        ``shared`` must have the log start offset.
+        """
+        assert not self.is_swapping
+        self.directory = directory
+        self.moves += 1
+        self.written_log_start = self.log_start_offset
+        self._shared = shared
+        self._is_settled = False
+        self._segments.continue_in(directory, files)
+        self._epochs.continue_in(directory)
+        self._snapshots.continue_in(directory)
+        self._swap = PendingSwap(self._storage, directory, shared, self._segments)
+        self._durability.continue_in(directory, shared)
+        shared.note_appended(self.unsynced_bytes, self.unsynced_bytes)
 
     def storage_failed(self, error: OSError) -> None:
         """Handle an OSError of background work. It marks the data directory as failed, unless the disk is full."""

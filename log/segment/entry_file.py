@@ -44,6 +44,11 @@ class EntryFile:
             self._written = (self.file_size() or 0) // self._entry.size
         return self._written
 
+    @property
+    def written_bytes(self) -> int:
+        """Size of the entries in the file."""
+        return self.written * self._entry.size
+
     def file_size(self) -> int | None:
         """Return the file's size in bytes, incomplete entries included; None if it is missing or unreadable."""
         try:

@@ -122,6 +122,10 @@ class ProducerSnapshots:
                     self._storage.remove(temporary)
         return bool(taken)
 
+    def continue_in(self, directory: Path) -> None:
+        """Use the copies of the snapshots in ``directory`` from now on. ``write`` must not be running."""
+        self._directory = directory
+
     def drop_above(self, offset: Offset) -> bool:
         """Delete snapshots above ``offset``, where the log was cut.
 

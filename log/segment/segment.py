@@ -6,12 +6,12 @@ from pathlib import Path
 
 from ..batch.records import RecordBatch
 from ..batch.validation import check_stored
-from ..environment.storage import Buffer, Storage
+from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset
 from .index import INT32_MAX
 from .producer_snapshot import SNAPSHOT_SUFFIX
-from .segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX
+from .segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, segment_name
 from .segment_reader import TAIL_BYTES_MAX, ScannedBatch, SegmentReader
 from .time_index import TimedOffset, TimeIndex
 from .txn_index import TxnIndex
@@ -51,6 +51,7 @@ class Segment(SegmentReader):
         self.first_append_ms: int | None = None  # when this process first appended
         self._first_timestamp: int | None = None  # of the first batch; -1: it has none; None: not read yet
         self.closed = False
+        self.cuts = 0  # number of truncations; between two of them, the files only grow
         self._storage = storage
         self._unindexed_bytes = 0
         self._largest: TimedOffset | None = None
@@ -195,6 +196,7 @@ class Segment(SegmentReader):
 
         ``next_offset`` is the offset of the batch there, or of the next one.
         """
+        self.cuts += 1
         self._starts.clear()
         self._tail = None
         self._file.truncate(position)
@@ -271,13 +273,34 @@ class Segment(SegmentReader):
         a missing one is rebuilt.
         """
         before, self._state = self.paths, state
+        self._set_paths()
+        for old, new in reversed(tuple(zip(before, self.paths, strict=True))):
+            with suppress(FileNotFoundError) if old != before[0] else nullcontext():
+                self._storage.replace(old, new)
+
+    def continue_in(self, directory: Path, file: File) -> None:
+        """Use the copies of the ``written_files`` in ``directory`` from now on. ``file`` is the open ``.log`` file."""
+        old, self._file = self._file, file
+        self.path = directory / self.path.name
+        self._set_paths()
+        with suppress(OSError):
+            old.close()
+
+    def _set_paths(self) -> None:
         self.index.path = self.index.file.path = self._named(INDEX_SUFFIX)
         self.time_index.path = self.time_index.file.path = self._named(TIME_INDEX_SUFFIX)
         self.aborted.path = self._named(TXN_INDEX_SUFFIX)
         self.path = self._named(LOG_SUFFIX)
-        for old, new in reversed(tuple(zip(before, self.paths, strict=True))):
-            with suppress(FileNotFoundError) if old != before[0] else nullcontext():
-                self._storage.replace(old, new)
+
+    def written_files(self) -> list[tuple[str, int]]:
+        """Return the name of each file, and how many of its bytes are valid. Raises CorruptLog."""
+        sizes = [
+            (LOG_SUFFIX, self.size_bytes),
+            (INDEX_SUFFIX, self.index.file.written_bytes),
+            (TIME_INDEX_SUFFIX, self.time_index.file.written_bytes),
+            *([(TXN_INDEX_SUFFIX, self.aborted.written_bytes)] if self.aborted.exists else []),
+        ]
+        return [(segment_name(self.base_offset, suffix), size_bytes) for suffix, size_bytes in sizes]
 
     @property
     def paths(self) -> tuple[Path, ...]:

@@ -9,7 +9,7 @@ from zlib import crc32
 from ..batch.records import RecordBatch
 from ..config import LogConfig
 from ..environment.failpoints import failpoint
-from ..environment.storage import Storage
+from ..environment.storage import File, Storage
 from ..model import Offset
 from .segment import Segment
 from .segment_names import DELETED
@@ -177,6 +177,13 @@ class SegmentList:
             segment.rename(DELETED)
         new.rename("")
         self._segments[first : first + len(old)] = [new]
+
+    def continue_in(self, directory: Path, files: Sequence[File]) -> None:
+        """Use the copies of the segments in ``directory`` from now on. ``files`` has the open file of each."""
+        self._directory = directory
+        self._names_unsynced = True
+        for segment, file in zip(self._segments, files, strict=True):
+            segment.continue_in(directory, file)
 
     def note_names_changed(self) -> None:
         """Note that a file of the directory was replaced or removed, so that the next sync includes the directory."""

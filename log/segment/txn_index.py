@@ -73,6 +73,12 @@ class TxnIndex:
         """Whether there is a file that was not read yet, or any entry. This never reads the file."""
         return self._entries is None or bool(self._entries)
 
+    @property
+    def written_bytes(self) -> int:
+        """Size of the entries in the file. Raises CorruptLog."""
+        self._encoded()
+        return self._saved
+
     def is_valid(self) -> bool:
         """Return whether the file can be used. Without a file, there are no entries."""
         try:
