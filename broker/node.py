@@ -364,6 +364,7 @@ class Node:
         assert run.broker_epoch is not None
         self._spawn(parts.offline_reporter.run(run.broker_epoch), "offline")
         self._spawn(parts.damaged_replicas.run(run.broker_epoch), "damaged-replicas")
+        self._spawn(parts.directory_moves.run(), "directory-moves")
         self._spawn(self._flush(parts), "flush")
         self._spawn(checkpoint_forever(parts, self._workers.run_for_logs), "checkpoint")
         self._spawn(parts.housekeeper.run(), "housekeeping")

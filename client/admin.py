@@ -28,11 +28,13 @@ from ottla.protocol.records import (
     TopicChanged,
     TopicMetadata,
 )
+from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 
 from .administration.configs import alter_configs, checked_configs, describe_configs, refusal, text_of
 from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
 from .administration.hanging_transactions import HangingTransactionList, abort_hanging, list_hanging
+from .administration.log_directories import DirectoryMoves, log_directories, move_to_directories
 from .administration.queues import QueueDescription, describe_queue, pause_queue, set_queue
 from .administration.reassignment import Changed, ReplicaState, drain, elect, move, replica_states
 from .administration.security_admin import SecurityAdmin
@@ -239,6 +241,26 @@ class Admin(GroupAdmin, SecurityAdmin):
         replicas are being added and removed. Raises TopicNotFound, RequestFailed.
         """
         return await move(self._cluster, moves)
+
+    async def move_to_directories(
+        self, node: int, moves: DirectoryMoves, *, validate_only: bool = False
+    ) -> tuple[ReplicaDirectoryResult, ...]:
+        """Start to move a node's replicas, given as (topic, number), to other directories of its ``log.dirs``.
+
+        None cancels a move. Returns a result for each replica in order; **a refused one has an ``error``**. The node
+        then copies in the background, and ``log_directories`` shows its progress. ``validate_only`` only checks the
+        moves. Raises ConfigError, ConnectionLost, and RequestFailed, also if the cluster is at level 1.
+        """
+        check_integer("node", node)
+        return await move_to_directories(self._cluster, BrokerId(node), moves, validate_only=validate_only)
+
+    async def log_directories(self, node: int) -> tuple[LogDirectory, ...]:
+        """Return a node's log directories with their logs. Raises ConnectionLost, RequestFailed.
+
+        A replica that moves is listed twice: the entry in its new directory has ``is_future``.
+        """
+        check_integer("node", node)
+        return await log_directories(self._cluster, BrokerId(node))
 
     async def elect_leaders(
         self, partitions: Iterable[tuple[str, int]], *, unclean: bool = False, leader: int | None = None

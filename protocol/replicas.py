@@ -1,11 +1,15 @@
-"""Requests and responses about replicas' logs: ends of leader epochs, idempotent producers, and sizes."""
+"""Requests and responses about replicas' logs: ends of leader epochs, idempotent producers, log directories."""
 
 from typing import Annotated
+
+import msgspec
 
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicId
 
 from .error_codes import ErrorCode
-from .message import Int32, Many, Message
+from .message import Int32, Many, Message, Name
+
+PATH_LENGTH_MAX = 4096
 
 
 class EpochQuery(Message):
@@ -88,9 +92,10 @@ class DescribeLogDirsRequest(Message, tag="describe_log_dirs"):
 
 
 class LogOnDisk(Message):
-    """The log of one replica.
+    """The log of one replica, or with ``is_future`` its copy in the directory to which it moves.
 
-    ``offset_lag`` is the distance from its end to the high watermark known to this broker.
+    ``offset_lag`` is the distance from its end to the high watermark known to this broker; for a copy, to the end of
+    the log. ``move_problem`` is the reason if the log's last move to another directory has failed.
     """
 
     topic: str
@@ -98,6 +103,8 @@ class LogOnDisk(Message):
     partition: int
     size_bytes: int
     offset_lag: int = 0
+    is_future: bool = False
+    move_problem: str = ""
 
 
 class LogDirectory(Message):
@@ -118,5 +125,49 @@ class DescribeLogDirsResponse(Message, tag="describe_log_dirs"):
     directories: tuple[LogDirectory, ...]
 
 
-ReplicaRequest = OffsetForLeaderEpochRequest | DescribeProducersRequest | DescribeLogDirsRequest
-ReplicaResponse = OffsetForLeaderEpochResponse | DescribeProducersResponse | DescribeLogDirsResponse
+class ReplicaDirectory(Message):
+    """The log directory in which a replica is to be. None cancels its move, and so does its present directory."""
+
+    topic: Name
+    partition: Int32
+    directory: Annotated[str, msgspec.Meta(max_length=PATH_LENGTH_MAX)] | None
+
+
+class AlterReplicaLogDirsRequest(Message, tag="alter_replica_log_dirs"):
+    """Move replicas of the answering broker between its log directories (KIP-113). It needs a cluster of level 2.
+
+    The response comes before the moves are done. ``validate_only`` only checks them.
+    """
+
+    replicas: Annotated[tuple[ReplicaDirectory, ...], Many]
+    validate_only: bool = False
+
+
+class ReplicaDirectoryResult(Message):
+    """The result for one replica. It is in ``source`` now, and will be in ``target``; both are empty after an error.
+
+    ``changed`` is false if the replica was in ``target`` already, or on its way there. Errors: LOG_DIR_NOT_FOUND,
+    REPLICA_NOT_AVAILABLE, KAFKA_STORAGE_ERROR, NO_REASSIGNMENT_IN_PROGRESS.
+    """
+
+    topic: str
+    partition: int
+    error: ErrorCode
+    message: str = ""
+    source: str = ""
+    target: str = ""
+    changed: bool = False
+
+
+class AlterReplicaLogDirsResponse(Message, tag="alter_replica_log_dirs"):
+    """Response to AlterReplicaLogDirsRequest, in its order."""
+
+    replicas: tuple[ReplicaDirectoryResult, ...]
+
+
+ReplicaRequest = (
+    OffsetForLeaderEpochRequest | DescribeProducersRequest | DescribeLogDirsRequest | AlterReplicaLogDirsRequest
+)
+ReplicaResponse = (
+    OffsetForLeaderEpochResponse | DescribeProducersResponse | DescribeLogDirsResponse | AlterReplicaLogDirsResponse
+)

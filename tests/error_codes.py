@@ -157,6 +157,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "JOIN-MISMATCH": ("`--join` or the data directory belongs to another cluster.", "Use the list in the message."),
     "JOIN-REFUSED REGISTRATION-REFUSED": ("The cluster refused the node.", "Read the message."),
     "LOG-DIRECTORY": ("A directory of `log.dirs` is another node's, or none works.", "Correct `log.dirs`."),
+    "LOG-DIR-NOT-FOUND REPLICA-NOT-AVAILABLE": (
+        "The node has no such log directory, or no such replica.",
+        "`ottla partition show`.",
+    ),
     "LOG-TRUNCATED": ("An unclean election lost records that were read.", "`seek`, or `ottla group seek`."),
     "METADATA-DIVERGED METADATA-STOPPED RAFT-STOPPED": (
         "The node cannot trust its metadata, and ends.",

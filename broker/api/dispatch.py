@@ -42,7 +42,7 @@ from ottla.protocol.records import (
     SaveMetadataRequest,
     SetLevelRequest,
 )
-from ottla.protocol.replicas import ReplicaRequest
+from ottla.protocol.replicas import AlterReplicaLogDirsRequest, DescribeLogDirsRequest, ReplicaRequest
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.security.requests import SecurityRequest
 from ottla.protocol.transactions import ListTransactionsRequest, TransactionRequest
@@ -63,6 +63,7 @@ from .fetch import LongPolls, fetch
 from .groups import GroupsApi
 from .levels import LevelsApi
 from .list_offsets import list_offsets
+from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
 from .new_partitions import NewPartitions
 from .partitions import PartitionsApi
@@ -93,6 +94,7 @@ class Api:
         topics: TopicsApi,
         configs: ConfigsApi,
         partitions: PartitionsApi,
+        directories: LogDirectoriesApi,
         levels: LevelsApi,
         producer_ids: ProducerIds,
         groups: GroupsApi,
@@ -109,6 +111,7 @@ class Api:
         self._topics = topics
         self._configs = configs
         self._partitions = partitions
+        self._directories = directories
         self._levels = levels
         self._producer_ids = producer_ids
         self._groups = groups
@@ -229,6 +232,10 @@ class Api:
                 return await self._partitions.elect(request)
             case DrainBrokerRequest():
                 return await self._partitions.drain(request)
+            case DescribeLogDirsRequest():
+                return await self._directories.describe()
+            case AlterReplicaLogDirsRequest():
+                return await self._directories.alter(request)
             case SaveMetadataRequest():
                 return await self._levels.save(request)
             case SetLevelRequest():
@@ -268,7 +275,7 @@ class Api:
         if isinstance(request, SecurityRequest):
             return await self._security.answer(request)
         if isinstance(request, ReplicaRequest):
-            return await answer_of_replicas(self._manager, request)
+            return answer_of_replicas(self._manager, request)
         raise Refused(ErrorCode.INVALID_REQUEST, f"{type(request).__name__} is not a request for this stream")
 
     async def _timed(self, api: str, answer: Callable[[], Awaitable[Answer]]) -> Answer:

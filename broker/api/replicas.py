@@ -1,22 +1,16 @@
-"""Requests about the logs of this broker: ends of leader epochs, active producers, log directories."""
+"""Requests about the logs of this broker: ends of leader epochs, and active producers."""
 
-from ottla.log.directory.directories import LogDirectories, Logs
-from ottla.log.directory.manager import LogManager
-from ottla.log.model import ProducerId, TopicId, TopicIdPartition
+from ottla.log.model import ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.replicas import (
     ActiveProducer,
-    DescribeLogDirsResponse,
     DescribeProducersRequest,
     DescribeProducersResponse,
     EpochEnd,
     EpochQuery,
-    LogDirectory,
-    LogOnDisk,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     PartitionProducers,
-    ReplicaRequest,
     ReplicaResponse,
 )
 
@@ -25,17 +19,13 @@ from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
 
 
-async def answer_of_replicas(manager: ReplicaManager, request: ReplicaRequest) -> ReplicaResponse:
-    """Answer the request, with one result per partition in order, or with all log directories."""
-    match request:
-        case OffsetForLeaderEpochRequest():
-            return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
-        case DescribeProducersRequest():
-            return DescribeProducersResponse(tuple(_producers(manager, *place) for place in request.partitions))
-        case _:
-            # The file system reports free space, and that may block.
-            listed = [(directory, _logs_in(manager, directory)) for directory in _directories_of(manager.logs)]
-            return await manager.run_blocking(lambda: _directories(manager, listed))
+def answer_of_replicas(
+    manager: ReplicaManager, request: OffsetForLeaderEpochRequest | DescribeProducersRequest
+) -> ReplicaResponse:
+    """Answer the request, with one result per partition in order."""
+    if isinstance(request, OffsetForLeaderEpochRequest):
+        return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
+    return DescribeProducersResponse(tuple(_producers(manager, *place) for place in request.partitions))
 
 
 def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
@@ -69,37 +59,3 @@ def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> Pa
         for _, entry in sorted(newest.items())
     )
     return PartitionProducers(topic_id, partition, ErrorCode.NONE, active)
-
-
-def _directories_of(logs: Logs) -> list[LogManager]:
-    return logs.managers if isinstance(logs, LogDirectories) else [logs]
-
-
-def _logs_in(manager: ReplicaManager, directory: LogManager) -> tuple[LogOnDisk, ...]:
-    found = []
-    for log in directory.logs():
-        replica = manager.find(TopicIdPartition(log.topic_id, log.topic_partition.partition))
-        if replica is None or replica.log is not log:
-            continue
-        lag = max(0, replica.high_watermark - log.log_end_offset)
-        topic, partition = log.topic_partition
-        found.append(LogOnDisk(topic, log.topic_id, partition, log.size_bytes, lag))
-    return tuple(found)
-
-
-def _directories(
-    manager: ReplicaManager, listed: list[tuple[LogManager, tuple[LogOnDisk, ...]]]
-) -> DescribeLogDirsResponse:
-    directories = []
-    for directory, logs in listed:
-        if directory.failed is not None:
-            directories.append(LogDirectory(str(directory.path), ErrorCode.KAFKA_STORAGE_ERROR))
-            continue
-        try:
-            usable = directory.free_bytes()
-        except OSError:
-            usable = None
-        directories.append(LogDirectory(str(directory.path), ErrorCode.NONE, logs, usable))
-    paths = manager.logs.broken if isinstance(manager.logs, LogDirectories) else ()
-    broken = (LogDirectory(str(path), ErrorCode.KAFKA_STORAGE_ERROR) for path in paths)
-    return DescribeLogDirsResponse((*directories, *broken))

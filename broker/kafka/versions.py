@@ -41,6 +41,7 @@ class ApiKey(IntEnum):
     DELETE_ACLS = 31
     DESCRIBE_CONFIGS = 32
     ALTER_CONFIGS = 33
+    ALTER_REPLICA_LOG_DIRS = 34
     DESCRIBE_LOG_DIRS = 35
     SASL_AUTHENTICATE = 36
     CREATE_PARTITIONS = 37
@@ -134,6 +135,7 @@ SERVED: dict[ApiKey, Versions] = {
     ApiKey.DELETE_ACLS: Versions(1, 3, 2),
     ApiKey.DESCRIBE_CONFIGS: Versions(1, 4, 4),
     ApiKey.ALTER_CONFIGS: Versions(0, 2, 2),
+    ApiKey.ALTER_REPLICA_LOG_DIRS: Versions(1, 2, 2),
     ApiKey.DESCRIBE_LOG_DIRS: Versions(1, 4, 2),
     ApiKey.SASL_AUTHENTICATE: Versions(0, 2, 2),
     ApiKey.CREATE_PARTITIONS: Versions(0, 3, 2),
@@ -202,9 +204,10 @@ SINCE_LEVEL_2 = frozenset(
         ApiKey.ALTER_CLIENT_QUOTAS,
         ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+        ApiKey.ALTER_REPLICA_LOG_DIRS,
     }
 )
-"""Requests about transactions, streams and share groups, users, ACLs and quotas.
+"""Requests about transactions, streams and share groups, users, ACLs, quotas, and moves between log directories.
 
 ApiVersions names them only if the cluster is at level 2.
 """

@@ -30,6 +30,7 @@ from ..api.configs import ConfigsApi
 from ..api.dispatch import Api
 from ..api.groups import GroupsApi
 from ..api.levels import LevelsApi
+from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
 from ..api.partitions import PartitionsApi
 from ..api.producer_ids import ProducerIds
@@ -54,6 +55,7 @@ from ..observability.log_level import LogLevel
 from ..observability.metrics import Metrics
 from ..observability.topic_traffic import BehindCount, History
 from ..replication.damaged_replicas import DamagedReplicas
+from ..replication.directory_moves import DirectoryMoves
 from ..replication.isr_changes import IsrKeeper
 from ..replication.log_ends import log_ends
 from ..replication.offline_replicas import OfflineReporter
@@ -112,6 +114,7 @@ class Parts(QuorumParts):
         self.settling = Settling(self.node_id)
         self.logs = self._open_directories(formed)
         self.manager = self._make_manager()
+        self.directory_moves = DirectoryMoves(self.manager, self.logs, doors.storage, doors.chance)
         self.scrubber = self._make_scrubber()
         self.backup_hold = BackupHold(doors.clock)
         metrics.add_gauges(self.backup_hold)
@@ -288,6 +291,7 @@ class Parts(QuorumParts):
             metadata=metadata,
             topics=topics,
             partitions=PartitionsApi(manager=self.manager, door=door),
+            directories=LogDirectoriesApi(self.manager, self.directory_moves, self._security_log.audit),
             levels=levels,
             backups=BackupApi(
                 manager=self.manager,

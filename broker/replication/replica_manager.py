@@ -379,6 +379,23 @@ class ReplicaManager:
         task.add_done_callback(lambda done: self._directories.get(name) is done and self._directories.pop(name))
         return task
 
+    async def with_directory(self, name: TopicPartition, work: Callable[[], Awaitable[None]]) -> None:
+        """Do ``work`` while the partition's log is neither set aside nor opened, and raise its errors.
+
+        If the caller is cancelled, ``work`` goes on, and ``settled`` waits for it.
+        """
+        errors: list[Exception] = []
+
+        async def caught() -> None:
+            try:
+                await work()
+            except Exception as error:
+                errors.append(error)
+
+        await asyncio.wait([self._queue(name, caught)])
+        if errors:
+            raise errors[0]
+
     async def _open_log(self, key: TopicIdPartition, name: TopicPartition, topic: Topic) -> None:
         try:
             config = self._config_of(topic)

@@ -25,6 +25,8 @@ class Admin(Mirrored):
     set_offsets = blocking(_admin.Admin.set_offsets)
     delete_offsets = blocking(_admin.Admin.delete_offsets)
     move_partitions = blocking(_admin.Admin.move_partitions)
+    move_to_directories = blocking(_admin.Admin.move_to_directories)
+    log_directories = blocking(_admin.Admin.log_directories)
     elect_leaders = blocking(_admin.Admin.elect_leaders)
     drain_node = blocking(_admin.Admin.drain_node)
     undrain_node = blocking(_admin.Admin.undrain_node)

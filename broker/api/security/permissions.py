@@ -280,6 +280,7 @@ PERMISSIONS: Mapping[type, Row] = {
     clients.ListClientsRequest: (_DESCRIBE_CLUSTER,),
     clients.ClientMetricsRequest: (_DESCRIBE_CLUSTER,),
     replicas.DescribeLogDirsRequest: (_DESCRIBE_CLUSTER,),
+    replicas.AlterReplicaLogDirsRequest: (_ALTER_CLUSTER,),
     records.AlterPartitionReassignmentsRequest: (_ALTER_CLUSTER,),
     records.ElectLeadersRequest: (_ALTER_CLUSTER,),
     records.DrainBrokerRequest: (_ALTER_CLUSTER,),

@@ -12,7 +12,14 @@ from ottla.protocol.records import (
     PartitionName,
     PartitionsChangedResponse,
 )
-from ottla.protocol.replicas import DescribeLogDirsRequest, DescribeLogDirsResponse, LogDirectory
+from ottla.protocol.replicas import (
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    LogDirectory,
+    ReplicaDirectory,
+)
 from ottla.raft.metadata.image import MetadataImage
 
 from ...replication.replica import Refused
@@ -137,6 +144,26 @@ def _result(key: str, outcome: Outcome, name: str, number: int) -> Fields:
     return {key: number, "error_code": error, "error_message": message}
 
 
+async def alter_replica_log_dirs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+    """Answer AlterReplicaLogDirs for this broker (KIP-113). Of two directories for a replica, the last one counts."""
+    wanted = {
+        (topic.name, number): directory.path
+        for directory in request.dirs
+        for topic in directory.topics
+        for number in topic.partitions
+    }
+    topics: dict[str, list[Fields]] = {}
+    for some in pieces([ReplicaDirectory(*place, path) for place, path in wanted.items()], MAX_PLACES):
+        try:
+            response = await view.ask(AlterReplicaLogDirsRequest(some), AlterReplicaLogDirsResponse)
+            errors = [result.error for result in response.replicas]
+        except Refused as refused:
+            errors = [refused.error] * len(some)
+        for asked, error in zip(some, errors, strict=True):
+            topics.setdefault(asked.topic, []).append({"partition_index": asked.partition, "error_code": error})
+    return {"results": [{"topic_name": name, "partitions": results} for name, results in topics.items()]}
+
+
 async def describe_log_dirs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
     """Answer DescribeLogDirs for this broker (KIP-113)."""
     response = await view.ask(DescribeLogDirsRequest(), DescribeLogDirsResponse)
@@ -156,7 +183,7 @@ def _directory(directory: LogDirectory, asked: dict[str, set[int]] | None) -> Fi
                     "partition_index": log.partition,
                     "partition_size": log.size_bytes,
                     "offset_lag": log.offset_lag,
-                    "is_future_key": False,
+                    "is_future_key": log.is_future,
                 }
             )
     return {
@@ -172,5 +199,6 @@ HANDLERS = {
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: alter_partition_reassignments,
     ApiKey.LIST_PARTITION_REASSIGNMENTS: list_partition_reassignments,
     ApiKey.ELECT_LEADERS: elect_leaders,
+    ApiKey.ALTER_REPLICA_LOG_DIRS: alter_replica_log_dirs,
     ApiKey.DESCRIBE_LOG_DIRS: describe_log_dirs,
 }

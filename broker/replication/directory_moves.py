@@ -1,0 +1,147 @@
+"""Moves this broker's replicas between its log directories, one at a time, in the order in which they were asked for.
+
+The metadata does not know a broker's log directories, so a move concerns no other node. The wishes are in memory only:
+a restart ends all moves that have not switched.
+"""
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from ottla.log.directory.directories import LogDirectories
+from ottla.log.directory.log_move import LogMove, MoveUnwanted
+from ottla.log.directory.manager import LogManager
+from ottla.log.environment.chance import Chance
+from ottla.log.environment.storage import Storage
+from ottla.log.errors import LogError
+from ottla.log.model import Offset
+
+from .replica import Replica
+from .replica_manager import ReplicaManager
+
+log = structlog.get_logger(__name__)
+
+RETRY_S = 0.1
+"""Pause after a switch that the log has prevented by its changes."""
+
+
+@dataclass(slots=True, eq=False)
+class Wish:
+    """A replica is to be in ``target``. ``move`` is None while it waits for other replicas."""
+
+    replica: Replica
+    target: LogManager
+    move: LogMove | None = None
+
+    @property
+    def copied_bytes(self) -> int:
+        """Size of the segments that the copy has."""
+        return 0 if self.move is None else self.move.copy.size_bytes
+
+    @property
+    def offset_lag(self) -> int:
+        """About how many offsets the copy lacks."""
+        partition_log = self.replica.log
+        copied_to = Offset(0) if self.move is None else self.move.copy.end_offset
+        return max(0, partition_log.log_end_offset - max(copied_to, partition_log.log_start_offset))
+
+
+class DirectoryMoves:
+    """The moves of one broker. ``problems`` has the reason for each replica whose last move has failed."""
+
+    def __init__(self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, chance: Chance) -> None:
+        self.logs = logs
+        self.problems: WeakKeyDictionary[Replica, str] = WeakKeyDictionary()
+        self._manager = manager
+        self._storage = storage
+        self._chance = chance
+        self._wishes: dict[Replica, Wish] = {}
+        self._wished = asyncio.Event()
+
+    def pending(self, replica: Replica) -> Wish | None:
+        """Return the replica's move if it waits or copies."""
+        wish = self._wishes.get(replica)
+        return None if wish is None or (wish.move is not None and wish.move.has_switched) else wish
+
+    def want(self, replica: Replica, target: LogManager) -> None:
+        """Let the replica be in ``target``. This ends its move to any other directory."""
+        self.problems.pop(replica, None)
+        if (wish := self.pending(replica)) is not None and wish.target is target:
+            return
+        self._wishes.pop(replica, None)
+        if target is not self.logs.home_of(replica.name):
+            self._wishes[replica] = Wish(replica, target)
+            self._wished.set()
+
+    async def run(self) -> None:
+        """Delete the files that moves of an earlier run have left. Then carry out moves until cancelled."""
+        for path in self.logs.unused:
+            try:
+                await self._manager.run_blocking(partial(self._storage.remove_tree, path))
+            except OSError as error:  # the next start tries again
+                log.warning("move.files_not_deleted", path=str(path), problem=str(error))
+        while True:
+            await self._wished.wait()
+            self._wished.clear()
+            while self._wishes:
+                await self._fulfil(next(iter(self._wishes.values())))
+
+    def _is_wanted(self, wish: Wish) -> bool:
+        manager, replica = self._manager, wish.replica
+        in_service = manager.active and manager.high_watermark_of(replica.log) is not None
+        return in_service and self._wishes.get(replica) is wish
+
+    async def _fulfil(self, wish: Wish) -> None:
+        replica = wish.replica
+        about = {"partition": str(replica.name), "to": str(wish.target.path)}
+        try:
+            if self._is_wanted(wish):
+                log.info("move.began", size_bytes=replica.log.size_bytes, **about)
+                await self._move(wish)
+                log.info("move.done", **about)
+        except (MoveUnwanted, LogError, OSError) as error:
+            if isinstance(error, MoveUnwanted) or not self._is_wanted(wish):
+                log.info("move.cancelled", **about)
+            else:
+                self.problems[replica] = f"the move to {wish.target.path} has failed: {error}"
+                log.error("move.failed", problem=str(error), **about)
+            self.logs.look_now()  # a directory may have failed
+        if self._wishes.get(replica) is wish:
+            del self._wishes[replica]
+        try:
+            if wish.move is not None:
+                await wish.move.clear_away()
+        except OSError as error:  # the next start tries again
+            log.warning("move.files_not_deleted", problem=str(error), **about)
+
+    async def _move(self, wish: Wish) -> None:
+        manager, replica = self._manager, wish.replica
+        move = wish.move = LogMove(
+            self.logs,
+            replica.log,
+            wish.target,
+            storage=self._storage,
+            clock=manager.clock,
+            chance=self._chance,
+            run_blocking=manager.run_blocking,
+            is_wanted=partial(self._is_wanted, wish),
+        )
+        await move.begin()
+        while True:
+            await move.catch_up()
+            await manager.with_directory(replica.name, partial(self._switch, replica, move))
+            if move.has_switched:
+                return
+            await asyncio.sleep(RETRY_S)
+
+    async def _switch(self, replica: Replica, move: LogMove) -> None:
+        try:
+            await move.switch(replica.high_watermark)
+        finally:
+            if self._manager.active:
+                replica.on_growth(replica)  # repeats the syncs that were held
+        if move.has_switched:
+            await move.confirm()
