@@ -33,8 +33,12 @@ def partition_app() -> typer.Typer:
     )(_show)
     app.command(
         "move",
-        help="Move partitions to other nodes, or cancel a move.",
-        epilog=examples("ottla partition move orders -p 0 --to 2,3,1", "ottla partition move orders -p 0 --cancel"),
+        help="Move partitions to other nodes or to another disk of a node, or cancel a move.",
+        epilog=examples(
+            "ottla partition move orders -p 0 --to 2,3,1",
+            "ottla partition move orders -p 0 --cancel",
+            "ottla partition move orders -p 0 --node 2 --dir /disk2",
+        ),
     )(_move)
     app.command(
         "elect",
@@ -76,16 +80,31 @@ def _move(
         str | None,
         typer.Option("--to", metavar="N,N,...", help="Nodes of the new replicas, the preferred leader first."),
     ] = None,
+    node: Annotated[
+        int | None,
+        typer.Option("--node", metavar="N", parser=node_number, help="With --dir or --cancel: the replica's node."),
+    ] = None,
+    directory: Annotated[
+        str | None,
+        typer.Option("--dir", metavar="PATH", help="New directory of the replica, one of the node's log.dirs."),
+    ] = None,
     cancel: Annotated[
-        bool, typer.Option("--cancel", help="Cancel the present move, and return to the replicas before it.")
+        bool, typer.Option("--cancel", help="Cancel the move to other nodes; with --node, that to another directory.")
     ] = False,
     watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until the move is done.")] = False,
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
 ) -> None:
+    from .directory_moves import check_options, move_to_directory
     from .partitions import move_partitions
 
-    move_partitions(servers, topic, partitions or [], to, cancel=cancel, watch=watch, dry_run=dry_run)
+    numbers = partitions or []
+    if node is None and directory is None:
+        move_partitions(servers, topic, numbers, to, cancel=cancel, watch=watch, dry_run=dry_run, output=output)
+        return
+    node = check_options(node, directory, to, cancel)
+    move_to_directory(servers, topic, numbers, node, directory, watch=watch, dry_run=dry_run, output=output)
 
 
 def _elect(

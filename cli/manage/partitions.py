@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..options import confirm
-from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk
+from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk, visible
 from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
 from ..sdk import with_client
+from .replica_places import OnDisk, Place, replicas_by_node
 
 if TYPE_CHECKING:
     from ottla.client.administration.reassignment import Changed, ReplicaState
@@ -20,26 +21,27 @@ if TYPE_CHECKING:
 
 COLUMNS = ("topic", "partition", "leader", "epoch", "replicas", "isr", "adding", "removing", "left")
 SPARE_COLUMNS = ("adding", "removing", "left", "epoch")
-REPLICA_COLUMNS = ("node", "role", "in_sync", "log_end", "lag", "left")
+REPLICA_COLUMNS = ("node", "role", "in_sync", "log_end", "lag", "left", "directory")
 POLL_S = 0.5
 
-Place = tuple[str, int]
+Disks = Mapping[int, Mapping[Place, OnDisk]]
 
 
 def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: bool, output: Output) -> None:
-    """Print a row for each partition, with the bytes that its new replicas still have to copy."""
+    """Print a row for each partition, with the bytes that its moves still have to copy."""
 
     async def ask(client: "Client") -> list[dict[str, Any]]:
         topics = [known for known in await client.admin.list_topics() if topic in (None, known.name)]
         if topic is not None and not topics:
             raise NotFound(f"there is no topic {topic}", hint="List all topics: ottla topic ls")
         states = await client.admin.replica_states(topics)
+        disks = await replicas_by_node(client, (each.broker for replicas in states.values() for each in replicas))
         rows = [
-            _row(known.name, state, states[known.name, state.partition])
+            _row(known.name, state, states[known.name, state.partition], disks)
             for known in topics
             for state in known.partitions
         ]
-        return [row for row in rows if row["adding"] or row["removing"] or not reassigning]
+        return [row for row in rows if row["adding"] or row["removing"] or row["directory_moves"] or not reassigning]
 
     while True:
         rows = with_client(servers, ask)
@@ -59,13 +61,15 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
 def show_partition(servers: str, topic: str, number: int, output: Output) -> None:
     """Print a partition, with a row for each replica."""
 
-    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"]]:
+    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], Disks]:
         known = await find_topic(client, topic)
-        state = _partition_of(known, number)
-        return state, (await client.admin.replica_states([known]))[topic, number]
+        state = partition_of(known, number)
+        replicas = (await client.admin.replica_states([known]))[topic, number]
+        return state, replicas, await replicas_by_node(client, state.replicas)
 
-    state, replicas = with_client(servers, ask)
-    document = {**_row(topic, state, replicas), "replicas": [_replica(state, replica) for replica in replicas]}
+    state, replicas, disks = with_client(servers, ask)
+    rows = [_replica(state, replica, disks[replica.broker].get((topic, number))) for replica in replicas]
+    document = {**_row(topic, state, replicas, disks), "replicas": rows}
     if output is not Output.table:
         show_document(document, output)
         return
@@ -74,37 +78,53 @@ def show_partition(servers: str, topic: str, number: int, output: Output) -> Non
     leader = "no leader" if state.leader is None else f"leader {state.leader}"
     print(f"{topic}-{number}  {leader}, epoch {state.leader_epoch}{eligible}{last}")
     show_table(
-        [
-            {**row, "left": None if row["lag_bytes"] is None else show_bytes(row["lag_bytes"])}
-            for row in document["replicas"]
-        ],
+        [{**row, "left": None if row["lag_bytes"] is None else show_bytes(row["lag_bytes"])} for row in rows],
         REPLICA_COLUMNS,
     )
+    for move in document["directory_moves"]:
+        print(visible(f"Node {move['node']} moves it to {move['to']}: {show_bytes(move['lag_bytes'])} left to copy."))
+    for row in rows:
+        if row["move_problem"]:
+            print(visible(f"Node {row['node']}: {row['move_problem']}"))
 
 
 def move_partitions(
-    servers: str, topic: str, numbers: Sequence[int], to: str | None, *, cancel: bool, watch: bool, dry_run: bool
+    servers: str,
+    topic: str,
+    numbers: Sequence[int],
+    to: str | None,
+    *,
+    cancel: bool,
+    watch: bool,
+    dry_run: bool,
+    output: Output,
 ) -> None:
     """Move partitions of a topic to the nodes ``to``, or cancel their moves. ``watch`` waits until this is done."""
     if cancel == (to is not None):
         raise UsageProblem(
-            "the command needs either --to or --cancel", hint="Name the nodes with --to N,N,..., or cancel a move."
+            "the command needs either --to or --cancel",
+            hint="Name the nodes with --to N,N,..., or a disk with --node N --dir PATH, or cancel a move.",
         )
     target = None if to is None else parse_nodes(to)
 
     async def work(client: "Client") -> None:
         known = await find_topic(client, topic)
-        chosen = [_partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
+        chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
         await check_nodes(client, target or ())
         for state in chosen:
             before = ",".join(map(str, state.replicas))
             after = "the replicas before its move" if target is None else ",".join(map(str, target))
             talk(f"{'Would move' if dry_run else 'Moving'} {topic}-{state.partition}: {before} -> {after}")
-        if dry_run:
-            return
         moves = {(topic, state.partition): target for state in chosen}
-        report(await client.admin.move_partitions(moves))
-        if watch:
+        if not dry_run:
+            report(await client.admin.move_partitions(moves))
+        if output is not Output.table:
+            rows = [
+                {"topic": topic, "partition": each.partition, "from": list(each.replicas), "to": target}
+                for each in chosen
+            ]
+            show_document(rows, output)
+        if watch and not dry_run:
             await until_moved(client, moves)
 
     with_client(servers, work)
@@ -130,7 +150,7 @@ def elect(
     async def choose(client: "Client") -> list["PartitionMetadata"]:
         known = await find_topic(client, topic)
         await check_nodes(client, () if leader is None else (leader,))
-        chosen = [_partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
+        chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
         return [state for state in chosen if numbers or _needs(state, unclean)]
 
     chosen = with_client(servers, choose)
@@ -230,7 +250,8 @@ def _needs(state: "PartitionMetadata", unclean: bool) -> bool:
     return state.leader is None if unclean else state.leader != state.replicas[0]
 
 
-def _partition_of(topic: "TopicMetadata", number: int) -> "PartitionMetadata":
+def partition_of(topic: "TopicMetadata", number: int) -> "PartitionMetadata":
+    """Return the metadata of a topic's partition. Raises NotFound."""
     if not 0 <= number < len(topic.partitions):
         raise NotFound(f"{topic.name} has partitions 0 to {len(topic.partitions) - 1}, not {number}")
     return topic.partitions[number]
@@ -240,7 +261,8 @@ def _added(state: "PartitionMetadata", replicas: Sequence["ReplicaState"]) -> li
     return [replica for replica in replicas if replica.broker in state.adding and not replica.in_sync]
 
 
-def _row(topic: str, state: "PartitionMetadata", replicas: Sequence["ReplicaState"]) -> dict[str, Any]:
+def _row(topic: str, state: "PartitionMetadata", replicas: Sequence["ReplicaState"], disks: Disks) -> dict[str, Any]:
+    on_disk = {node: disks.get(node, {}).get((topic, state.partition)) for node in state.replicas}
     return {
         "topic": topic,
         "partition": state.partition,
@@ -255,18 +277,24 @@ def _row(topic: str, state: "PartitionMetadata", replicas: Sequence["ReplicaStat
             {"node": replica.broker, "lag": replica.lag, "lag_bytes": replica.lag_bytes}
             for replica in _added(state, replicas)
         ],
+        "directory_moves": [
+            {"node": node, "from": each.directory, "to": each.moving_to, "lag": each.lag, "lag_bytes": each.lag_bytes}
+            for node, each in on_disk.items()
+            if each is not None and each.moving_to is not None
+        ],
     }
 
 
 def _left(row: Mapping[str, Any]) -> str | None:
-    """Return the bytes that each new replica still has to copy, like ``4: 1.5 MiB`` for node 4."""
+    """Return the bytes that are still to be copied, like ``4: 1.5 MiB`` for node 4, or ``4: 1.5 MiB to /disk2``."""
     parts = [
         f"{one['node']}: {'?' if one['lag_bytes'] is None else show_bytes(one['lag_bytes'])}" for one in row["progress"]
     ]
+    parts += [f"{one['node']}: {show_bytes(one['lag_bytes'])} to {one['to']}" for one in row["directory_moves"]]
     return " ".join(parts) or None
 
 
-def _replica(state: "PartitionMetadata", replica: "ReplicaState") -> dict[str, Any]:
+def _replica(state: "PartitionMetadata", replica: "ReplicaState", on_disk: OnDisk | None) -> dict[str, Any]:
     broker = replica.broker
     role = "adding" if broker in state.adding else "removing" if broker in state.removing else "replica"
     return {
@@ -276,4 +304,6 @@ def _replica(state: "PartitionMetadata", replica: "ReplicaState") -> dict[str, A
         "log_end": replica.log_end,
         "lag": replica.lag,
         "lag_bytes": replica.lag_bytes,
+        "directory": None if on_disk is None else on_disk.directory,
+        "move_problem": None if on_disk is None else on_disk.problem or None,
     }

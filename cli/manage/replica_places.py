@@ -1,0 +1,55 @@
+"""Asks nodes in which log directories their replicas are, and which of these move to another one."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, NamedTuple
+
+from ottla.client.errors import OttlaError
+
+if TYPE_CHECKING:
+    from ottla.client.client import Client
+
+Place = tuple[str, int]
+
+
+class OnDisk(NamedTuple):
+    """A replica's directory. ``moving_to`` and the figures after it are None unless it moves to another one.
+
+    ``problem`` is the reason if its last move has failed.
+    """
+
+    directory: str
+    problem: str
+    moving_to: str | None = None
+    lag: int | None = None
+    lag_bytes: int | None = None
+
+
+async def replicas_of(client: "Client", node: int) -> dict[Place, OnDisk]:
+    """Return the replicas that a node serves. Raises OttlaError."""
+    listed = [(each.path, log) for each in await client.admin.log_directories(node) for log in each.logs]
+    copies = {(log.topic, log.partition): (path, log) for path, log in listed if log.is_future}
+    found: dict[Place, OnDisk] = {}
+    for path, log in listed:
+        if log.is_future:
+            continue
+        place = log.topic, log.partition
+        found[place] = OnDisk(path, log.move_problem)
+        if place in copies:
+            target, copy = copies[place]
+            found[place] = OnDisk(path, "", target, copy.offset_lag, max(0, log.size_bytes - copy.size_bytes))
+    return found
+
+
+async def replicas_by_node(client: "Client", nodes: Iterable[int]) -> dict[int, dict[Place, OnDisk]]:
+    """Return the replicas of these nodes. A node that is down, or that refuses to answer, has none."""
+    alive = {number for number, endpoint in client.cluster.brokers.items() if not endpoint.fenced}
+
+    async def ask(node: int) -> dict[Place, OnDisk]:
+        try:
+            return await replicas_of(client, node) if node in alive else {}
+        except OttlaError:
+            return {}
+
+    numbers = sorted(set(nodes))
+    return dict(zip(numbers, await asyncio.gather(*map(ask, numbers)), strict=True))
