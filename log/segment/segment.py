@@ -11,7 +11,7 @@ from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset
 from .index import INT32_MAX
 from .producer_snapshot import SNAPSHOT_SUFFIX
-from .segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, segment_name
+from .segment_names import DELETED, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, segment_name
 from .segment_reader import TAIL_BYTES_MAX, ScannedBatch, SegmentReader
 from .time_index import TimedOffset, TimeIndex
 from .txn_index import TxnIndex
@@ -269,12 +269,13 @@ class Segment(SegmentReader):
     def rename(self, state: str) -> None:
         """Rename the files so that they end with ``state``; "" means part of the log.
 
-        This is durable once the directory is synced. Indexes are renamed first: one without its segment is ignored, and
-        a missing one is rebuilt.
+        This is durable once the directory is synced. Indexes without their segment are ignored, but a missing index of
+        aborted transactions is not noticed. So the ``.log`` file is the last to enter the log, and the first to leave.
         """
         before, self._state = self.paths, state
         self._set_paths()
-        for old, new in reversed(tuple(zip(before, self.paths, strict=True))):
+        renames = tuple(zip(before, self.paths, strict=True))
+        for old, new in renames if state == DELETED else reversed(renames):
             with suppress(FileNotFoundError) if old != before[0] else nullcontext():
                 self._storage.replace(old, new)
 

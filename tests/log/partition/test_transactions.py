@@ -14,7 +14,7 @@ from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, Pro
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.upkeep import drive, inline, manager_of
-from tests.simulation.crashing_storage import CrashingStorage
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 from .replayed import replayed
 
@@ -238,3 +238,19 @@ def test_the_state_is_what_the_records_say(seed: int) -> None:
     for _ in range(80):
         history.random.choice(steps)()
         history.check()
+
+
+@pytest.mark.parametrize("change", range(1, 5))
+def test_a_segment_keeps_its_aborted_transactions_if_a_kill_interrupts_its_deletion(change: int) -> None:
+    storage = CrashingStorage()
+    log = open_log(storage, segment_bytes=200)
+    send(log, 1, 0, 0, first=True)
+    end(log, marker(1, 1, commits=False))
+    while log.segment_count < 3:
+        log.append_as_leader(batch(), EPOCH)
+    synced = log.sync()
+    storage.cut_power_at(change)
+    with pytest.raises(PowerCut):
+        log.set_aside_first(1)
+    log = open_log(storage.kill(), recovery_point=synced, segment_bytes=200)
+    assert log.log_start_offset > 0 or len(log.aborted_transactions(Offset(0), synced)) == 1
