@@ -50,7 +50,7 @@ class DirectoryCheckpoints:
         self._recovery_point_file = OffsetCheckpoint(storage, path / RECOVERY_POINT_FILE)
         self._log_start_file = OffsetCheckpoint(storage, path / LOG_START_FILE)
         self._cleaned_file = OffsetCheckpoint(storage, path / CLEANED_FILE)
-        self._starts_lock = threading.Lock()  # for changes of log_starts and first_dirty that depend on their content
+        self._starts_lock = threading.Lock()  # keeps log_starts and first_dirty equal to their files
         self.log_starts = self._log_start_file.read()
         self.first_dirty = self._cleaned_file.read()
         self.high_watermarks = self._high_watermark_file.read()
@@ -84,10 +84,13 @@ class DirectoryCheckpoints:
         if self.recovery_points.pop(topic_partition, None) is not None:
             self.write_recovery_points()
         self._forget_high_watermark(topic_partition)
-        if self.log_starts.pop(topic_partition, None) is not None:
-            self._log_start_file.write(lambda: dict(self.log_starts))
-        if self.first_dirty.pop(topic_partition, None) is not None:
-            self._cleaned_file.write(lambda: dict(self.first_dirty))
+        if topic_partition not in self.log_starts and topic_partition not in self.first_dirty:
+            return  # a new log does not wait for the lock
+        with self._starts_lock:
+            if self.log_starts.pop(topic_partition, None) is not None:
+                self._log_start_file.write(lambda: dict(self.log_starts))
+            if self.first_dirty.pop(topic_partition, None) is not None:
+                self._cleaned_file.write(lambda: dict(self.first_dirty))
 
     def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
         """Write the checkpoints of a log that is about to move here."""

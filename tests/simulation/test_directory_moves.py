@@ -31,9 +31,8 @@ async def move_for_ever(cluster: SimulatedCluster, seed: int, arrived: set[tuple
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("seed", range(4))
-def test_no_acknowledged_record_is_lost(seed: int, brokers: int) -> None:
+def test_no_acknowledged_record_is_lost(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         workload, chance, arrived = Workload(cluster), seeded(seed, "victim"), set[tuple[int, int, str]]()
         cluster.start_all()
@@ -45,15 +44,68 @@ def test_no_acknowledged_record_is_lost(seed: int, brokers: int) -> None:
             victim = chance.choice(cluster.hosts)
             disk = cluster.members[victim].storage
             await cluster.until(lambda disk=disk: is_moving(disk), "moving")  # type: ignore[misc]
-            (cluster.power_loss if brokers > 1 and chance.random() < 0.5 else cluster.kill)(victim)
+            (cluster.power_loss if chance.random() < 0.5 else cluster.kill)(victim)
             cluster.start(victim)
             await cluster.until(cluster.in_sync, "whole again")
         mover.cancel()
         await workload.finish()
-        assert len(arrived) > 3 * brokers
+        assert len(arrived) > 9
         await cluster.until(lambda: not any(is_moving(each.storage) for each in cluster.members.values()), "tidy")
 
-    outcome = simulate(seed, story, brokers=brokers, settings={"log_dirs": ",".join(DISKS)})
+    outcome = simulate(seed, story, settings={"log_dirs": ",".join(DISKS)})
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flush", ["os", "ack"])
+@pytest.mark.parametrize("seed", range(4))
+def test_the_only_replica_keeps_its_acknowledged_records(seed: int, flush: str) -> None:
+    """The node is killed during moves. With ``flush=ack`` it loses its power instead, at a random write."""
+    acknowledged: list[bytes] = []
+
+    async def produce(cluster: SimulatedCluster, stopping: asyncio.Event) -> None:
+        async with connect(cluster.servers) as client, client.producer() as producer:
+            while not stopping.is_set():
+                value = b"%d" % len(acknowledged)
+                await producer.send(TOPIC, value, partition=0)
+                acknowledged.append(value)
+                await asyncio.sleep(0.005)
+
+    async def create(cluster: SimulatedCluster) -> None:
+        async with connect(cluster.servers) as client:
+            await client.admin.create_topic(TOPIC, partitions=3, config={"flush": flush})
+
+    async def read(cluster: SimulatedCluster) -> list[bytes | None]:
+        values = []
+        async with connect(cluster.servers) as client, client.consumer(TOPIC) as consumer, asyncio.timeout(30):
+            async for record in consumer:
+                values.append(record.value)
+                if len(values) == len(acknowledged):
+                    break
+        return values
+
+    async def story(cluster: SimulatedCluster) -> None:
+        chance, stopping, member = seeded(seed, "victim"), asyncio.Event(), cluster.members["b1"]
+        cluster.start_all()
+        await cluster.until_ready()
+        await cluster.loop.spawn("client", create(cluster))
+        producer = cluster.loop.spawn("client", produce(cluster, stopping))
+        mover = cluster.loop.spawn("client#mover", move_for_ever(cluster, seed, set()))
+        for _ in range(8):
+            await asyncio.sleep(0.5 + chance.random())
+            await cluster.until(lambda: is_moving(member.storage), "moving")
+            if flush == "ack":
+                cluster.cut_power_at("b1", chance.randint(1, 150))
+                await cluster.until(lambda: member.process is None, "dark")
+            cluster.kill("b1")
+            cluster.start("b1")
+            await cluster.until(cluster.in_sync, "whole again")
+        mover.cancel()
+        stopping.set()
+        await producer
+        assert await cluster.loop.spawn("client", read(cluster)) == acknowledged != []
+
+    outcome = simulate(seed, story, brokers=1, settings={"log_dirs": ",".join(DISKS)})
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
