@@ -29,7 +29,8 @@ from tests.simulation.crashing_storage import SeededChance
 from ..small_quorum import OTHER, TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 
 QUIET_TURNS = 20
-"""All calls of the executor are made at once, so after so many turns without one the broker has nothing to do."""
+"""After so many turns of the event loop without a call of its executor, the broker has nothing to do."""
+SLOW_TURNS = 100
 
 
 class TwoDisks(OneBroker):
@@ -37,7 +38,7 @@ class TwoDisks(OneBroker):
 
     def __init__(self, quorum: SmallQuorum) -> None:
         super().__init__(quorum)
-        self.calls = 0
+        self.calls = self.busy_turns = 0
         self.before_call: Callable[[], None] = lambda: None
         self.disks = started(self.storage)
         self.manager = ReplicaManager(local=A, logs=self.disks, clock=self.clock, run_blocking=self._run, lag_s_max=5)
@@ -48,14 +49,17 @@ class TwoDisks(OneBroker):
 
     async def _run(self, call: Callable[[], Any]) -> Any:
         self.calls += 1
-        self.before_call()
-        await asyncio.sleep(0)
+        before_call = self.before_call
+        before_call()
+        for _ in range(1 if self.before_call is before_call else SLOW_TURNS):  # the effects of a change overtake it
+            self.busy_turns += 1
+            await asyncio.sleep(0)
         return call()
 
     async def idle(self) -> None:
-        calls = -1
-        while calls != self.calls:
-            calls = self.calls
+        before = -1
+        while before != self.busy_turns:
+            before = self.busy_turns
             for _ in range(QUIET_TURNS):
                 await asyncio.sleep(0)
 
@@ -128,10 +132,11 @@ async def test_a_move_is_cancelled(broker: TwoDisks, back: Path | None) -> None:
 async def test_a_topic_is_deleted_and_created_again_at_any_call_of_a_move(broker: TwoDisks, call: int) -> None:
     def create_again() -> None:
         broker.quorum.decide(DeleteTopic(TOPIC))
-        broker.quorum.create("filler", "F" * 22, A)  # type: ignore[arg-type]  # so that the new log is in TARGET
         broker.quorum.create("t", OTHER, A)
         broker.manager.apply_image(broker.quorum.image)
 
+    broker.replica().log.sync()  # the target then expects records
+    broker.disks.managers.reverse()  # the new log is created in the target
     await broker.ask(TARGET)
     due = broker.calls + call
     broker.when(lambda: broker.calls >= due, create_again)
@@ -139,6 +144,7 @@ async def test_a_topic_is_deleted_and_created_again_at_any_call_of_a_move(broker
     if broker.calls < due:
         create_again()
         await broker.idle()
+    assert broker.replica(OTHER).log.directory.parent == TARGET
     assert sorted(broker.kinds(SOURCE) + broker.kinds(TARGET)) == ["0", "stray"]
     assert (broker.replica(OTHER).log.log_end_offset, broker.disks.quarantined) == (0, [])
     assert (broker.disks.failed_count, dict(broker.moves.problems)) == (0, {})

@@ -32,11 +32,15 @@ GROWING = ("append",) * 4 + ("end", "end", "sync", "sync", "epoch", "trim")
 CHANGING = (*GROWING, *GROWING, "cut", "retain")
 
 
+def opened(storage: CrashingStorage, *paths: Path) -> LogDirectories:
+    return LogDirectories.open(storage, DATA, paths or (SOURCE, TARGET), Owner("c", 1), HandClock(), SeededChance(1), 0)
+
+
 def started(storage: CrashingStorage, *paths: Path, power_was_lost: bool = True) -> LogDirectories:
     """Open the directories as a node's start does."""
     storage.mkdir(DATA)
     storage.sync_directory(Path("/"))
-    logs = LogDirectories.open(storage, DATA, paths or (SOURCE, TARGET), Owner("c", 1), HandClock(), SeededChance(1), 0)
+    logs = opened(storage, *paths)
     logs.read_clean_shutdown()
     logs.set_power_was_lost(power_was_lost)
     return logs

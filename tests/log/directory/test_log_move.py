@@ -12,6 +12,7 @@ from ottla.log.directory.log_move import MoveUnwanted
 from ottla.log.errors import CorruptLog, LogError, StorageFull
 from ottla.log.model import BrokerEpoch, Offset, TopicPartition
 from ottla.log.partition import log_copy
+from ottla.log.partition.checkpoint import read_epochs
 from tests.log.builders import PARTITION, TOPIC_ID, whole
 from tests.log.cleaning.test_cleaning_crashes import CONFIG as COMPACTED, EPOCH, keyed
 from tests.log.upkeep import drive, housekeeper_of, records_of
@@ -42,7 +43,9 @@ def test_a_log_that_changes_moves_there_and_back(seed: int, monkeypatch: pytest.
     assert moving.check_start(moving.storage.crash(), power_was_lost=True) == TARGET
 
 
-@pytest.mark.parametrize("change", ["cut append append sync", "append sync", "trim", "sync retain", "epoch append"])
+@pytest.mark.parametrize(
+    "change", ["cut", "cut append append sync", "append sync", "trim", "sync retain", "epoch append"]
+)
 def test_the_log_may_change_before_any_call_of_the_switch(change: str) -> None:
     for number in range(12):
         moving = Moving(number)
@@ -51,6 +54,7 @@ def test_the_log_may_change_before_any_call_of_the_switch(change: str) -> None:
         moving.meanwhile = at_call(number, lambda moving=moving: moving.do(*change.split()))  # type: ignore[misc]
         while not move.has_switched:
             drive(move.switch(Offset(0)))
+        assert read_epochs(moving.storage, moving.log.directory) == moving.log.epochs.entries
         assert moving.check_start(moving.storage.crash(), power_was_lost=True) == TARGET
 
 
@@ -119,7 +123,7 @@ def test_a_log_is_compacted_while_it_moves(number: int) -> None:
     check_compacted(moving)
 
 
-@pytest.mark.parametrize("number", range(20))
+@pytest.mark.parametrize("number", range(12, 26))
 def test_a_log_moves_while_it_is_compacted(number: int) -> None:
     moving = compacted()
     move = moving.caught_up()

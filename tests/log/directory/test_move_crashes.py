@@ -1,5 +1,6 @@
 """A move between directories loses no record if the node dies at any of its writes, or starts without one disk."""
 
+import errno
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import count
@@ -11,9 +12,9 @@ from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset
 from tests.log.builders import PARTITION, TOPIC_ID, batch, whole
 from tests.log.upkeep import batches_of, drive
-from tests.simulation.crashing_storage import CrashingStorage, PowerCut
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 
-from .moving import CHANGING, GROWING, SOURCE, TARGET, Moving, held, started
+from .moving import CHANGING, GROWING, SOURCE, TARGET, Moving, held, opened, started
 
 LAST_WRITES = 60
 """The switch and everything after it is among so many writes at the end."""
@@ -87,6 +88,8 @@ def test_while_one_disk_is_dead_the_log_is_whole_or_offline(seed: int, dead: Pat
             moving.written_to = moving.synced_to = log.log_end_offset
             moving.stored = [each for each in moving.stored if each.base_offset < log.log_start_offset]
             moving.stored += batches_of(whole(log))
+        for path in logs.unused:
+            storage.remove_tree(path)
         logs.write_clean_shutdown(BrokerEpoch(1))
         storage.repair(dead)
         moving.check_start(storage.kill(), power_was_lost=power)
@@ -107,6 +110,38 @@ def test_if_one_disk_is_gone_the_log_is_whole_or_reported_as_lost(seed: int, lef
         else:
             assert {lost.topic_partition for lost in logs.quarantined} == {PARTITION}
             assert logs.unused == [], "the other files may have the only records that are left"
+
+
+class NothingLasts(SeededChance):
+    """Lets a power failure lose every change that was not synced."""
+
+    def randbelow(self, bound: int) -> int:
+        return 0
+
+
+@pytest.mark.parametrize("deletes", [False, True])
+def test_a_start_does_not_rely_on_changes_that_a_killed_process_had_not_synced(
+    deletes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The process is killed before it syncs its decision, or the removal of the note."""
+    moving = Moving()
+    move, sync_directory = moving.caught_up(), moving.storage.sync_directory
+
+    def die_before(path: Path) -> None:
+        if path == (TARGET / str(PARTITION) if deletes else SOURCE):
+            raise PowerCut
+        sync_directory(path)
+
+    monkeypatch.setattr(moving.storage, "sync_directory", die_before)
+    with pytest.raises(PowerCut):
+        moving.finish(move)
+    storage = moving.storage.kill()
+    storage.fail("create", error=errno.ENOSPC, name_contains=str(SOURCE))  # a new checkpoint would sync the directory
+    [old] = opened(storage).unused
+    if deletes:
+        storage.remove_tree(old)
+        storage.sync_directory(SOURCE)
+    assert moving.check_start(storage.crash(NothingLasts()), power_was_lost=True) == TARGET
 
 
 def switched() -> Moving:
