@@ -36,7 +36,6 @@ def partition_app() -> typer.Typer:
         help="Move partitions to other nodes or to another disk of a node, or cancel a move.",
         epilog=examples(
             "ottla partition move orders -p 0 --to 2,3,1",
-            "ottla partition move orders -p 0 --cancel",
             "ottla partition move orders -p 0 --node 2 --dir /disk2",
         ),
     )(_move)
