@@ -84,8 +84,8 @@ def _add_nodes(app: typer.Typer) -> None:
     )(_top)
     app.command(
         "doctor",
-        help="Report problems of the cluster, and how to solve them. The exit code is 1 after an error or a warning.",
-        epilog=examples("ottla doctor"),
+        help="Report problems of the cluster, and how to solve them. The exit code is 1 if one is an error.",
+        epilog=examples("ottla doctor", "ottla doctor --strict"),
     )(_doctor)
     app.add_typer(upgrade_app(), name="upgrade")
     app.add_typer(backup_app(), name="backup")
@@ -258,10 +258,14 @@ def _health(
     return check(servers, watch=watch, exit_when_healthy=exit_when_healthy, timeout_s=timeout, output=output)
 
 
-def _doctor(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> int:
+def _doctor(
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+    strict: Annotated[bool, typer.Option("--strict", help="End with exit code 1 after a warning, too.")] = False,
+) -> int:
     from .cluster.doctor import show_doctor
 
-    return show_doctor(servers, output)
+    return show_doctor(servers, output, strict=strict)
 
 
 def _status(servers: Servers = DEFAULT_SERVERS, watch: Watch = False, output: OutputOption = Output.table) -> None:

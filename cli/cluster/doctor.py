@@ -48,8 +48,8 @@ class Finding(NamedTuple):
     then: str
 
 
-def show_doctor(servers: str, output: Output) -> int:
-    """Print the findings, the worst first. The exit code is 1 if one is an error or a warning."""
+def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
+    """Print the findings, the worst first. The exit code is 1 if one is an error, or with ``strict`` a warning."""
     findings = with_client(servers, _look)
     order = (ERROR, WARNING, ADVICE)
     findings.sort(key=lambda finding: order.index(finding.severity))
@@ -59,7 +59,8 @@ def show_doctor(servers: str, output: Output) -> int:
         print("No problems found.")
     for finding in findings if output is Output.table else ():
         print(f"{finding.severity:<8} {finding.what}\n{'':<8} {finding.then}")
-    return EXIT_FAILED if any(finding.severity != ADVICE for finding in findings) else EXIT_DONE
+    failing = (ERROR, WARNING) if strict else (ERROR,)
+    return EXIT_FAILED if any(finding.severity in failing for finding in findings) else EXIT_DONE
 
 
 async def _look(client: "Client") -> list[Finding]:
@@ -254,7 +255,7 @@ def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     if single and len({node.endpoint.machine or node.endpoint.broker_id for node in cluster.nodes}) > 1:
         then = "A lost disk loses their records. To add replicas: ottla partition move TOPIC --to N,N,N"
         what = f"{_few_have(single)} only one replica in a cluster of {len(cluster.nodes)} nodes."
-        yield Finding(ADVICE, what, then)
+        yield Finding(WARNING, what, then)
     risky = [topic.name for topic in topics if topic.partitions and _acknowledges_alone(topic)]
     if risky:
         then = (

@@ -114,7 +114,7 @@ def test_partitions_without_leader_and_short_of_replicas_are_told_apart() -> Non
     ("nodes", "topics", "code"),
     [
         ((), (topic((1, 2, 3)),), 0),
-        ((node(1, drained=True),), (topic((1,), replicas=(1,)),), 0),
+        ((node(1, drained=True),), (), 0),
         ((node(1, fenced=True), node(3, host="a")), (), 1),
         ((node(3, runs=False),), (), 1),
         ((), (topic((1, 2)),), 1),
@@ -125,7 +125,9 @@ def test_the_exit_code_says_whether_something_is_wrong(
     nodes: tuple[NodeDescription, ...], topics: tuple[TopicMetadata, ...], code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(doctor, "with_client", lambda servers, work: examine(three(*nodes), topics, {}))
-    assert run(["doctor"]) == code
+    assert run(["doctor", "--strict"]) == code
+    has_error = bool(said(examine(three(*nodes), topics, {}), ERROR))
+    assert run(["doctor"]) == has_error, "programs rely on it that a warning is no failure"
 
 
 def test_a_replica_that_is_being_added_is_not_missing() -> None:
@@ -135,7 +137,7 @@ def test_a_replica_that_is_being_added_is_not_missing() -> None:
 
 
 def test_topics_that_one_lost_disk_would_lose_are_named() -> None:
-    assert "t has only one replica" in said(examine(three(), (topic((1,), replicas=(1,)),), {}), ADVICE)
+    assert "t has only one replica" in said(examine(three(), (topic((1,), replicas=(1,)),), {}), WARNING)
     assert "min.insync.replicas=1" in said(examine(three(), (topic((1, 2, 3), min_insync_replicas="1"),), {}), ADVICE)
 
 
