@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..output import Output, show_rows
+from ..output import Output, show_rows, talk
 from ..problems import UsageProblem
 from ..records.places import Moment, parse_place
 from ..sdk import with_client
@@ -12,6 +12,8 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
 
 COLUMNS = ("partition", "start", "new_start", "records")
+
+NAMED_MAX = 3
 
 
 class TrimPlan(NamedTuple):
@@ -35,10 +37,7 @@ class TrimPlan(NamedTuple):
 
 
 def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> TrimPlan:
-    """Find out which records would be deleted, without deleting them.
-
-    Raises UsageProblem, and RequestFailed for an offset above the end of a partition.
-    """
+    """Find out which records would be deleted, without deleting them. Raises UsageProblem."""
     place = parse_place(to, "--to")
     if place == "earliest":
         raise UsageProblem("--to start would delete nothing", hint="Use --to end, --to OFFSET or --to @TIME.")
@@ -50,8 +49,8 @@ def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> T
                 found = await consumer.offsets_for_times(dict.fromkeys(starts, place.timestamp_ms))
                 targets = {number: ends[number] if at is None else at for number, at in found.items()}
             elif isinstance(place, int):
-                _check_ends(topic, place, ends)
-                targets = dict.fromkeys(ends, place)
+                _warn_of_ends(topic, place, ends)
+                targets = {number: min(place, end) for number, end in ends.items()}
             else:
                 targets = ends
         return TrimPlan(topic, {number: (start, max(start, targets[number])) for number, start in starts.items()})
@@ -59,16 +58,12 @@ def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> T
     return with_client(servers, look, is_removal=True)
 
 
-def _check_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
-    """Refuse an offset above the end of a partition, as DeleteRecords does, before anything is deleted."""
-    from ottla.client.errors import error_for
-    from ottla.protocol.error_codes import ErrorCode
-
-    for number, end in sorted(ends.items()):
-        if offset > end:
-            error = error_for(ErrorCode.OFFSET_OUT_OF_RANGE, f"{topic}-{number} ends at offset {end}, below {offset}")
-            error.hint = "Nothing was deleted. To delete all records: --to end. To choose a partition: -p N"
-            raise error
+def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
+    """Say which partitions end below the offset. A mistyped offset would delete all their records."""
+    shorter = [f"{topic}-{number} ends at {end}" for number, end in sorted(ends.items()) if end < offset]
+    if shorter:
+        more = f", and {len(shorter) - NAMED_MAX} more" if len(shorter) > NAMED_MAX else ""
+        talk(f"Offset {offset} is above the end, so no record stays there: {', '.join(shorter[:NAMED_MAX])}{more}.")
 
 
 def trim(servers: str, plan: TrimPlan) -> None:

@@ -33,14 +33,13 @@ def test_after_a_trim(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[
             assert said.out.split() == ["95", "96", "97", "98", "99"]
             assert said.err == "t-0 begins at offset 95: the records before it were deleted.\n"
         capfd.readouterr()
-        for more in (("-y",), ("--dry-run",)):
-            assert run(["topic", "trim", "t", "--to", "101", *more, *servers]) == 1
-            assert "OTTLA-OFFSET-OUT-OF-RANGE: t-0 ends at offset 100, below 101." in capfd.readouterr().err
+        assert run(["topic", "trim", "t", "--to", "101", "--dry-run", *servers]) == 0
+        assert "Offset 101 is above the end, so no record stays there: t-0 ends at 100." in capfd.readouterr().err
         with pytest.raises(OttlaError, match="high watermark 100") as refused:
             client.admin.delete_records("t", {0: 101})
         assert refused.value.code == "OTTLA-OFFSET-OUT-OF-RANGE"
         assert client.admin.describe_topic("t").partitions[0].start_offset < 100, "nothing was deleted"
-        client.admin.delete_records("t", {0: None})
+        assert run(["topic", "trim", "t", "--to", "101", "-y", *servers]) == 0
         assert lag() == 0
         capfd.readouterr()
         assert run(["topic", "trim", "t", "--to", "end", *servers]) == 0, "it asks no question"
