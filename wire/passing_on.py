@@ -21,10 +21,12 @@ def write_parts(transport: asyncio.WriteTransport, parts: Sequence[Part]) -> Non
     """Send ``parts`` in their order. If a file cannot be read, the connection ends at once."""
     if transport.is_closing():  # its descriptor may belong to another connection by now
         return
+    left = [part for part in parts if len(part)]  # from Python 3.12 on, an empty last part never leaves the buffer
     try:
-        if any(isinstance(part, FilePiece) for part in parts):
-            parts = _send([part for part in parts if len(part)], transport)
-        transport.writelines([part.read() if isinstance(part, FilePiece) else part for part in parts])
+        if any(isinstance(part, FilePiece) for part in left):
+            left = _send(left, transport)
+        if left:
+            transport.writelines([part.read() if isinstance(part, FilePiece) else part for part in left])
     except OSError as error:
         if not isinstance(error, ConnectionError):  # that is the peer's doing
             log.warning("a connection ends because stored records could not be sent: %s", error)

@@ -11,6 +11,8 @@ class Lender(Protocol):
     descriptor: int
     cuts: int
     """The number of times that bytes of a piece were cut off."""
+    has_failed: bool
+    """Whether a piece could not be read. Such an error comes too late for an answer, and ends a whole connection."""
 
     def read(self, position: int, size: int) -> bytes:
         """Return bytes of the file."""
@@ -45,9 +47,13 @@ class FilePiece:
     def read(self) -> bytes:
         """Return all bytes that were not sent. Blocks. Raises OSError."""
         self._check()
-        data = self._file.read(self._position, self._left)
-        if len(data) < self._left:
-            raise _too_short()
+        try:
+            data = self._file.read(self._position, self._left)
+            if len(data) < self._left:
+                raise _too_short()
+        except OSError:
+            self._file.has_failed = True
+            raise
         return data
 
     def send(self, socket: int) -> None:
@@ -57,12 +63,18 @@ class FilePiece:
         other OSErrors if the file or the connection fails.
         """
         self._check()
-        while self._left:
-            sent = os.sendfile(socket, self._file.descriptor, self._position, self._left)
-            if not sent:
-                raise _too_short()
-            self._position += sent
-            self._left -= sent
+        try:
+            while self._left:
+                sent = os.sendfile(socket, self._file.descriptor, self._position, self._left)
+                if not sent:
+                    raise _too_short()
+                self._position += sent
+                self._left -= sent
+        except (BlockingIOError, ConnectionError, TimeoutError):
+            raise  # errors of the socket
+        except OSError:
+            self._file.has_failed = True
+            raise
 
     def _check(self) -> None:
         if self._file.cuts != self._cuts:

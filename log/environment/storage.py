@@ -148,6 +148,7 @@ class SystemFile:
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
         self.cuts = 0  # of bytes that a piece may have
+        self.has_failed = False
         self._lent_to = 0  # the end of the last piece
         self._lock = threading.RLock()  # a piece may be collected as garbage while the lock is taken
         self._users = 0  # syncs and pieces
@@ -191,11 +192,12 @@ class SystemFile:
             data += more
         return data
 
-    def piece(self, position: int, size: int) -> FilePiece:
-        """See File.piece."""
+    def piece(self, position: int, size: int) -> Content:
+        """See File.piece. After a piece has failed, the bytes are read at once, so that an error reaches the caller."""
         self._lend()
         self._lent_to = max(self._lent_to, position + size)
-        return FilePiece(self, position, size)
+        piece = FilePiece(self, position, size)
+        return piece.read() if self.has_failed else piece
 
     def size(self) -> int:
         """See File.size."""

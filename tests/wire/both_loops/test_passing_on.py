@@ -7,6 +7,7 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -136,3 +137,23 @@ async def test_over_tls_pieces_are_encrypted(file: SystemFile, tmp_path: Path) -
         assert await reader.readexactly(len(wanted)) == wanted
         writer.close()
         (await accepted).close()
+
+
+@pytest.mark.parametrize("waiting", [b"", bytes(12_000_000)], ids=["sent", "read"])
+async def test_a_file_that_fails_ends_one_connection_and_then_tells_its_readers(
+    file: SystemFile, waiting: bytes
+) -> None:
+    async with connected() as (transport, _):
+        transport.write(waiting)
+        os.ftruncate(file.descriptor, 50_000)  # the disk has lost the rest
+        write_parts(transport, [b"head", file.piece(40_000, 40_000)])
+        assert transport.is_closing()
+    with pytest.raises(OSError, match="shorter"):
+        file.piece(40_000, 40_000)
+    assert file.piece(0, 40_000) == file.read(0, 40_000)
+
+
+def test_a_transport_gets_no_empty_part() -> None:
+    transport = mock.Mock(**{"is_closing.return_value": False})
+    write_parts(transport, [b"head", b"", b"records", b""])
+    transport.writelines.assert_called_once_with([b"head", b"records"])
