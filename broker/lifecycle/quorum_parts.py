@@ -44,6 +44,7 @@ from ..config import Settings
 from ..control.controller_channel import ControllerChannel, ControllerUnavailable, Link, LinkLost, LocalLink
 from ..control.node_streams import ControlLink, Dialer
 from ..control.probe import probe
+from .run_record import is_old_copy, note_old_copy
 
 if TYPE_CHECKING:
     from ottla.raft.membership.observer import MetadataObserver
@@ -99,6 +100,8 @@ class QuorumParts(ABC):
         self.unclean_elections = 0  # that this node has seen
         self.known_voters = read_known_voters(Path(settings.data), doors.storage, formed.generation)
         known = self.known_voters or VoterRecord(0, founders_of(formed.voters))
+        self._was_old_copy = is_old_copy(doors.storage, Path(settings.data))
+        self._is_registered = False
         self.quorum = Seat(
             self.node_id,
             doors.clock,
@@ -325,10 +328,31 @@ class QuorumParts(ABC):
         return max(self.seal.level, self.machine.image.feature_level)
 
     async def _apply_new_entry(self) -> None:
-        """Have the quorum commit an entry, and wait until this node has applied it, without a time limit."""
+        """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
+
+        Afterwards Raft's files no longer show that they went back. So another file says it until the registration.
+        """
         while True:
-            with contextlib.suppress(ControllerUnavailable):
+            with contextlib.suppress(ControllerUnavailable, OSError):
+                if not self._is_registered:
+                    await self._note_old_copy(is_old=True)
                 return await self.wait_applied(await self.channel.barrier(LONG_WAIT_S))
+            await asyncio.sleep(RETRY_S)
+
+    @property
+    def is_old_copy(self) -> bool:
+        """Whether the data directory has gone back in time, so that its replicas may lack acknowledged records."""
+        return self._was_old_copy or self.quorum.went_back
+
+    async def note_registered(self) -> None:
+        """Note that the quorum knows whether this run began on an old copy. Raises OSError."""
+        self._is_registered = True
+        if self.is_old_copy:
+            await self._note_old_copy(is_old=False)
+
+    async def _note_old_copy(self, *, is_old: bool) -> None:
+        path = Path(self._settings.data)
+        await self._doors.run_for_raft(partial(note_old_copy, self._doors.storage, path, is_old=is_old))
 
     async def wait_applied(self, index: int) -> None:
         """Wait until this node has applied the metadata up to ``index``, without a time limit."""

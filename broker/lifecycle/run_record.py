@@ -16,6 +16,7 @@ from ottla.log.partition.checkpoint import write_atomically
 log = structlog.get_logger(__name__)
 
 FILE_NAME = "run.json"
+OLD_COPY_NAME = "old-copy"
 
 
 class RunRecord(msgspec.Struct, frozen=True):
@@ -67,3 +68,17 @@ def power_was_lost(record: RunRecord | None, boot_id: str | None) -> bool:
     That is impossible while the same kernel runs and every write succeeded.
     """
     return record is None or record.failed or boot_id is None or record.boot_id != boot_id
+
+
+def is_old_copy(storage: Storage, directory: Path) -> bool:
+    """Return whether an earlier start found the directory to be an old copy, and could not tell the quorum. Blocks."""
+    return storage.exists(directory / OLD_COPY_NAME)
+
+
+def note_old_copy(storage: Storage, directory: Path, *, is_old: bool) -> None:
+    """Note durably whether the quorum must still learn that the directory is an old copy. Blocks. Raises OSError."""
+    if is_old:
+        storage.open(directory / OLD_COPY_NAME, create=True).close()
+    else:
+        storage.remove(directory / OLD_COPY_NAME)
+    storage.sync_directory(directory)

@@ -87,6 +87,7 @@ class RunRegistration:
         epoch = self.broker_epoch = result.broker_epoch
         # Written before any role is taken, because the next start needs it to judge this run.
         await self._write(RunRecord(epoch, self._storage.boot_id()))
+        await parts.note_registered()
         await parts.wait_applied(index)
         parts.channel.registered(epoch)
         parts.on_directory_failed = self.on_directory_failed
@@ -102,7 +103,7 @@ class RunRegistration:
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
-        last = None if parts.quorum.went_back else self._record
+        last = None if parts.is_old_copy else self._record
         return RegisterBroker3(
             broker_id=parts.node_id,
             incarnation_id=self._local.incarnation,

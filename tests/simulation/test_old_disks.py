@@ -1,7 +1,12 @@
 """A voter starts on an old copy of its disk, as after the return to a snapshot of a virtual machine."""
 
 import asyncio
+from unittest import mock
 
+import pytest
+
+from ottla.broker.lifecycle.run_record import OLD_COPY_NAME
+from ottla.broker.lifecycle.run_registration import RunRegistration
 from ottla.client.client import connect
 
 from .world import CLIENT, Member, SimulatedCluster, simulate
@@ -13,7 +18,8 @@ def quorum_of(member: Member):
     return member.node.parts.quorum
 
 
-def test_the_node_votes_again_and_does_not_lead_with_its_old_records() -> None:
+@pytest.mark.parametrize("is_interrupted", [False, True], ids=["one start", "killed before it registers"])
+def test_the_node_votes_again_and_does_not_lead_with_its_old_records(is_interrupted: bool) -> None:
     async def prepare(cluster: SimulatedCluster, replicas: list[int]) -> None:
         async with connect(cluster.servers) as client:
             await client.admin.create_topic("t", partitions=1, replication=2, config={"min.insync.replicas": 2})
@@ -46,9 +52,16 @@ def test_the_node_votes_again_and_does_not_lead_with_its_old_records() -> None:
             await asyncio.sleep(4)
 
         voter.storage = copy
+        if is_interrupted:
+            with mock.patch.object(RunRegistration, "recover", lambda run: asyncio.Event().wait()):
+                cluster.start(voter.host)
+                await asyncio.sleep(5)
+                assert quorum_of(voter).went_back
+                assert quorum_of(voter).takes_part
+                cluster.kill(voter.host)
         cluster.start(voter.host)
         await cluster.until(lambda: voter.ready and quorum_of(voter).takes_part, "voting again")
-        assert quorum_of(voter).went_back
+        assert not voter.storage.exists(voter.node.path / OLD_COPY_NAME)
         await asyncio.sleep(4)
         cluster.start(observer.host)
         await cluster.until(cluster.in_sync, "in sync")
