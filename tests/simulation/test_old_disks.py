@@ -12,6 +12,10 @@ from ottla.client.client import connect
 from .world import CLIENT, Member, SimulatedCluster, simulate
 
 
+async def never_ends(run: RunRegistration) -> None:
+    await asyncio.sleep(1_000)
+
+
 def quorum_of(member: Member):
     assert member.node is not None
     assert member.node.parts is not None
@@ -53,7 +57,7 @@ def test_the_node_votes_again_and_does_not_lead_with_its_old_records(is_interrup
 
         voter.storage = copy
         if is_interrupted:
-            with mock.patch.object(RunRegistration, "recover", lambda run: asyncio.Event().wait()):
+            with mock.patch.object(RunRegistration, "recover", never_ends):
                 cluster.start(voter.host)
                 await asyncio.sleep(5)
                 assert quorum_of(voter).went_back

@@ -40,6 +40,7 @@ def test_after_a_trim(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[
         assert refused.value.code == "OTTLA-OFFSET-OUT-OF-RANGE"
         assert client.admin.describe_topic("t").partitions[0].start_offset < 100, "nothing was deleted"
         assert run(["topic", "trim", "t", "--to", "101", "-y", *servers]) == 0
+        capfd.readouterr()
         assert lag() == 0
         capfd.readouterr()
         assert run(["topic", "trim", "t", "--to", "end", *servers]) == 0, "it asks no question"
