@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ottla.broker.kafka.connection import WRONG_DOOR
 from ottla.log.environment.chance import SystemChance
 from ottla.log.environment.storage import SystemStorage
+from ottla.raft.consensus.voter_set import Endpoint, VoterSet
 from ottla.raft.membership import forming
 from ottla.raft.membership.forming import Formed, FormingRefused, form
 from ottla.raft.membership.forming_desk import PROOF_HEADER, FormingDesk
@@ -322,6 +323,19 @@ async def test_three_nodes_form_one_cluster_and_remember_it(tmp_path: Path, monk
         with pytest.raises(FormingRefused, match="OTTLA-JOIN-MISMATCH"):
             await wiped.form(["elsewhere:1"], session)
         await wiped.close()
+
+
+async def test_a_moved_node_is_found_whose_vote_is_not_committed_yet(tmp_path: Path) -> None:
+    """The only voter was adding another one when all addresses changed. Now it needs that node's answer."""
+    async with starting(tmp_path, b"s", b"s") as ((first, second), session):
+        first.given = 2
+        await first.form([], session)
+        await second.form([first.address], session)
+        assert first.desk is not None
+        assert second.desk is not None
+        in_the_log = VoterSet({2: Endpoint("127.0.0.1", 1, second.desk.local.directory_id)})
+        found = await first.desk.locate(session, in_the_log, [second.address])
+        assert found[2] == in_the_log[2]._replace(port=second.port)
 
 
 async def test_a_wrong_port_in_the_list_says_so(tmp_path: Path) -> None:

@@ -18,9 +18,9 @@ SEEDS_PER_TEST = 10
 SEEDS_BY_DAY = (0, 1, 4, 7, 13, 26)
 """One of these finds each planted bug (planted.py) that any of SEEDS finds within FAULTY_S."""
 FAULTY_S = 20.0
-MOVING_SEEDS, MOVING_S = (0, 1, 100_125, 201_402), 30.0
-"""In the first, a majority is lost for good. In the second, all addresses change. In the third, they do so while the
-only voter adds another one. In the fourth, a node gets a snapshot whose voters do not include the present leader."""
+MOVING_SEEDS, MOVING_S = (0, 10, 12), 30.0
+"""In the first, a majority is lost for good. In the others, a voter starts on an old copy of its disk, and on
+another disk."""
 
 
 @pytest.mark.by_day(seeds=1)
