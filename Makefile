@@ -9,8 +9,10 @@ BIN := $(VENV)/bin
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
 
+# Each of the two short environments keeps only one core busy for most of its time.
 test: $(BIN)/tox
-	$(BIN)/tox
+	$(BIN)/tox run-parallel --parallel-no-spinner -e checks,lowest
+	$(BIN)/tox run -e tests
 
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)

@@ -387,13 +387,15 @@ SENTENCES: dict[str, tuple[str, str]] = {
 
 
 def source_trees() -> Iterator[ast.Module]:
-    """Yield every module that is installed."""
+    """Yield every installed module that may have a code."""
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
     places = [line.split("=")[1].strip() for line in setup["options"]["package_dir"].strip().splitlines()]
     for place in places:
         for path in sorted((ROOT / place).rglob("*.py")):
-            yield ast.parse(path.read_text(), str(path))
+            text = path.read_text()
+            if "OTTLA-" in text or "class ErrorCode" in text:
+                yield ast.parse(text, str(path))
 
 
 def strings(tree: ast.Module) -> Iterator[str]:
