@@ -29,8 +29,9 @@ class AppliedIndex:
         self._listeners.append(callback)
 
     def remove_listener(self, callback: Callable[[], None]) -> None:
-        """Undo ``add_listener``."""
-        self._listeners.remove(callback)
+        """Undo ``add_listener``. A second call does nothing, because a stop that was cancelled is repeated."""
+        if callback in self._listeners:
+            self._listeners.remove(callback)
 
     def changed(self, value: int) -> None:
         """Set the applied index to ``value`` and call all listeners.

@@ -350,6 +350,14 @@ async def test_junk_from_a_proved_peer_ends_its_connection_and_nothing_else(
         assert outcome.outcome is Outcome.OK
 
 
+async def test_a_voter_can_be_stopped_again(tmp_path: Path) -> None:
+    """A node that stops while it gives up its seat cancels the first stop."""
+    async with cluster(tmp_path, size=1) as [node]:
+        await node.q.stop()
+        await node.q.stop()
+        assert not node.q.is_leader
+
+
 async def test_a_new_connection_of_a_peer_ends_its_old_one(tmp_path: Path) -> None:
     async with cluster(tmp_path, size=1) as [node], ClientSession() as session:
         peers = {2: Endpoint("127.0.0.1", 1, "d2")}
