@@ -101,7 +101,8 @@ async def _story(world: QuorumWorld, clients: Clients, virtual_s: float) -> floa
     )
     resumed_s = world.loop.now - mended_at
     world.start_all()  # for a host that a fault hit during the mending
-    if not isinstance(world, ChangingWorld):  # there, the voters change once more until they have converged
+    # Voters that change need their time to converge instead.
+    if not isinstance(world, ChangingWorld) or _has_few_answers(clients, virtual_s):
         await asyncio.sleep(max(0.0, virtual_s - 1 - world.loop.now))
     await clients.finish()
     await world.until(world.converged, "converged", world.converging_s)
@@ -109,9 +110,13 @@ async def _story(world: QuorumWorld, clients: Clients, virtual_s: float) -> floa
     return resumed_s
 
 
+def _has_few_answers(clients: Clients, virtual_s: float) -> bool:
+    return sum(clients.answered.values()) < ANSWERED_PER_S_MIN * virtual_s
+
+
 def _check_end(world: QuorumWorld, clients: Clients, virtual_s: float) -> None:
     for index in world.ledger.effects.values():  # an effect is on every voter, because their states are equal
         if world.ledger.committed_last < index:
             world.ledger.breaks(f"entry {index} had an effect and is not committed")
-    if sum(clients.answered.values()) < ANSWERED_PER_S_MIN * virtual_s or not +world.effects:
+    if _has_few_answers(clients, virtual_s) or not +world.effects:
         raise InvalidRun(f"{sum(clients.answered.values())} answers, faults {dict(world.effects)}")
