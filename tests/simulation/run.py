@@ -6,6 +6,8 @@ nodes, on virtual time, and every fault. A seed's run is the same with any PYTHO
 
 import argparse
 import contextlib
+import logging
+import sys
 import time
 from pathlib import Path
 
@@ -24,7 +26,7 @@ def main() -> int:
     for seed in seeds:
         began = time.process_time()
         with PLANTED[arguments.plant]() if arguments.plant else contextlib.nullcontext():
-            outcome = run_seed(seed, arguments.time, arguments.only)
+            outcome = run_seed(seed, arguments.time, arguments.only, arguments.nodes)
         spent = time.process_time() - began
         ran += 1
         failed += outcome.error is not None
@@ -49,7 +51,8 @@ def _tell(outcome: Outcome, spent: float, arguments: argparse.Namespace) -> None
         print(f"     {type(outcome.error).__name__}: {outcome.error}")
         only = f" --only {','.join(arguments.only)}" if arguments.only else ""
         plant = f" --plant {arguments.plant}" if arguments.plant else ""
-        options = f"--seeds {outcome.seed} --time {arguments.time:g}{only}{plant} --trace FILE"
+        nodes = f" --nodes {arguments.nodes}" if arguments.nodes else ""
+        options = f"--seeds {outcome.seed} --time {arguments.time:g}{nodes}{only}{plant} --trace FILE"
         print(f"     again: python -m tests.simulation.run {options}")
 
 
@@ -59,10 +62,14 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--time", type=float, default=30.0, help="virtual seconds of faults")
     parser.add_argument("--trace", type=Path, help="where to write the last run's lines")
     parser.add_argument("--only", default=[], type=lambda text: text.split(","), help="kinds of fault, by comma")
+    parser.add_argument("--nodes", type=int, help="size of the cluster, up to 254; by default 3 to 6")
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--plant", choices=sorted(PLANTED), help="with this bug")
     return parser.parse_args()
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    failures = main()
+    logging.disable()  # the nodes of the last run complain when the interpreter frees them
+    sys.unraisablehook = lambda _: None
+    raise SystemExit(failures)

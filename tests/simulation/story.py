@@ -32,17 +32,19 @@ class Summary:
     topics: int
 
 
-def run_seed(seed: int, virtual_s: float = 30.0, only: Collection[str] = ()) -> Outcome:
+def run_seed(seed: int, virtual_s: float = 30.0, only: Collection[str] = (), nodes: int | None = None) -> Outcome:
     """Run one seed. The outcome contains any error.
 
     In every third run the faults begin before the cluster has formed. Every fourth has five voters, so that a partition
-    can lose records that the quorum keeps. Every fifth also has an observer.
+    can lose records that the quorum keeps. Every fifth also has an observer. With ``nodes``, further ones join until
+    there are so many.
     """
+    founders = 5 if seed % 4 == 3 else 3
     return simulate(
         seed,
         lambda cluster: _story(cluster, virtual_s, only),
-        brokers=5 if seed % 4 == 3 else 3,
-        observers=1 if seed % 5 == 4 else 0,
+        brokers=founders,
+        observers=int(seed % 5 == 4) if nodes is None else max(0, nodes - founders),
     )
 
 
