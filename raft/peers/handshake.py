@@ -340,12 +340,12 @@ class Introduction:
         hello = _decode(answer.hello, _Hello)
         _check_hello(hello, self._local, self._purpose, self._secret, self._certificate)
         _check_proof(self._secret, b"acceptor", self._mine, answer.hello, answer.proof)
-        _check_directory(hello.identity, self._directories)
-        _check_levels(hello, self._cluster_level)
         if self._expected is not None and hello.identity.node_id != self._expected:
             raise HandshakeRefused(
                 WRONG_DIRECTORY, f"node {hello.identity.node_id} answered at the address of node {self._expected}"
             )
+        _check_directory(hello.identity, self._directories)
+        _check_levels(hello, self._cluster_level)
         self.peer = hello.identity
         return _ENCODE(_Proof(_prove(self._secret, b"introducer", self._mine, answer.hello)))
 

@@ -82,8 +82,8 @@ def test_the_disk_of_a_removed_node_is_accepted_where_it_learns_of_its_removal()
 def test_another_purpose_or_another_node_than_expected_is_refused() -> None:
     with pytest.raises(HandshakeRefused):
         converse(Introduction(A, "replica", SECRET, CHANCE), pair()[1])
-    with pytest.raises(HandshakeRefused):
-        converse(Introduction(A, "raft", SECRET, CHANCE, expected=3), pair()[1])
+    with pytest.raises(HandshakeRefused, match="node 2 answered at the address of node 3"):
+        converse(Introduction(A, "raft", SECRET, CHANCE, expected=3, directories={3: "dc"}), pair()[1])
 
 
 def test_an_old_handshake_cannot_be_played_again_to_either_side() -> None:
