@@ -76,8 +76,9 @@ class ChangingNemesis(Nemesis):
             if seat.is_active and len(seat.voters) >= 3 and not _is_changing(leader):
                 lacking = [seat.behind(n) if seat.hears(n) else None for n in seat.voters if n != leader.node_id]
                 since = seat.last_index - seat.place.voters.index
-                # A message that is heard twice may be from a voter that is lost.
-                all_run = all((voter := self._world.voters.get(f"v{n}")) and voter.up for n in seat.voters)
+                # An answer may be from a voter that has since lost its disk, or has gone back.
+                voters = [self._world.voters.get(f"v{n}") for n in seat.voters]
+                all_run = all(voter is not None and voter.up and voter.quorum.takes_part for voter in voters)
                 if all_run and all(count is not None and count <= since for count in lacking):
                     return leader
         return None
