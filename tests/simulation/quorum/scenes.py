@@ -128,6 +128,8 @@ class ChangingNemesis(Nemesis):
         last, noticed_by = seat.last_index, world.loop.now + NOTICING_S
 
         def is_over() -> bool:
+            if voter.node_id not in seat.voters:
+                return True  # it was removed while it was down, so its log counts nowhere
             forgets = voter.up and voter.quorum.takes_part and voter.quorum.last_index < acknowledged
             if forgets and world.loop.now > noticed_by and seat.is_leader:
                 raise Violation(f"{voter.host} takes part without entry {acknowledged}, which it has acknowledged")
