@@ -8,6 +8,7 @@ rack has none, a node there gets a vote, and then one of them loses its own.
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from math import inf
 from typing import NamedTuple
 
 from ..consensus.voter_changes import LEARNERS_MAX
@@ -16,6 +17,8 @@ from ..consensus.voter_set import Endpoint, VoterSet
 AUTO = "auto"
 SUCCEEDED_S = 10.0
 """How long a voter must be silent if another node runs at its address."""
+LEARNING_S = 10.0
+"""A learner that is not ready after so long lets other members go first. Its disk may be full."""
 
 
 class Member(NamedTuple):
@@ -30,11 +33,36 @@ class Member(NamedTuple):
     is_heard: bool = True  # a voter answers the leader
     machine: str = ""  # only one member of a machine votes; "": it shares none
     eligible: bool = True  # its settings let it vote
+    failed_at: float = -inf  # when it was last found to be a learner that does not become ready
 
     @property
     def place(self) -> str | int:
         """The name that only the members on one machine share."""
         return self.machine or self.node_id
+
+    def is_ready(self, behind_max: int) -> bool:
+        """Return whether it answers the leader, and lacks at most so many entries."""
+        return self.is_heard and self.behind is not None and self.behind <= behind_max
+
+
+class SlowLearners:
+    """Remembers the learners of one leader that did not become ready. Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._waiting_since: dict[int, float] = {}
+        self._failed_at: dict[int, float] = {}
+
+    def marked(
+        self, members: Mapping[int, Member], learners: Iterable[int], behind_max: int, now: float
+    ) -> dict[int, Member]:
+        """Note the state of the present learners, and return the members with their ``failed_at``."""
+        waiting = (node_id for node_id in learners if node_id in members and not members[node_id].is_ready(behind_max))
+        self._waiting_since = {node_id: self._waiting_since.get(node_id, now) for node_id in waiting}
+        for node_id, since in self._waiting_since.items():
+            if now - since >= LEARNING_S:
+                self._failed_at[node_id] = self._waiting_since[node_id] = now
+        failed = {n: members[n]._replace(failed_at=at) for n, at in self._failed_at.items() if n in members}
+        return {**members, **failed}
 
 
 class Step(NamedTuple):
@@ -87,7 +115,7 @@ def next_step(
     if count == wanted and not lacking and crowded is not None:
         spare = _of_another_rack(voters, members)
     learners = {member.node_id: member.endpoint for member in spare[:LEARNERS_MAX]}
-    ready = [m for m in spare[:LEARNERS_MAX] if m.is_heard and m.behind is not None and m.behind <= ready_behind]
+    ready = [m for m in spare[:LEARNERS_MAX] if m.is_ready(ready_behind)]
     if removed and len(voters) > 1:
         return _without(voters, removed[0], leader, learners, "it was decommissioned")
     moved = next((m for m in members.values() if _has_moved(voters, m)), None)
@@ -137,14 +165,15 @@ def _has_moved(voters: VoterSet, member: Member) -> bool:
 def _best(staying: Iterable[int], voters: VoterSet, members: Mapping[int, Member], count: int) -> list[Member]:
     """Return the members that should get a vote next: first from racks without a voter, then the lowest ids.
 
-    Two votes of one machine would be lost together. So a machine with a voter that is ``staying`` gets no other one.
+    Slow learners come last. Two votes of one machine would be lost together. So a machine with a voter that is
+    ``staying`` gets no other one.
     """
     taken = {members[node_id].place for node_id in staying if node_id in members}
     free = [m for m in members.values() if m.node_id not in voters and m.may_vote and m.eligible and m.silent_s < 1.0]
     chosen: list[Member] = []
     racks = _racks(members[node_id] for node_id in voters if node_id in members)
     while (free := [m for m in free if m.place not in taken]) and len(chosen) < count:
-        best = min(free, key=lambda m: (m.rack is not None and m.rack in racks, m.behind is None, m.node_id))
+        best = min(free, key=lambda m: (m.failed_at, m.rack in racks, m.behind is None, m.node_id))
         taken.add(best.place)
         chosen.append(best)
         racks |= _racks([best])

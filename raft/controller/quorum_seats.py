@@ -10,7 +10,7 @@ from ..consensus.voter_set import Endpoint, VoterSet
 from ..metadata.image import ALL_BROKERS, MetadataImage
 from .controller_port import ProposalView
 from .member_levels import MemberLevels
-from .quorum_keeper import AUTO, Member, Step, Wish, next_step
+from .quorum_keeper import AUTO, Member, SlowLearners, Step, Wish, next_step
 from .sessions import Sessions
 
 log = logging.getLogger(__name__)
@@ -63,6 +63,7 @@ class QuorumSeats:
         self._quorum = quorum
         self._defaults = defaults
         self._learners: Mapping[int, Endpoint] = {}
+        self._slow = SlowLearners()
         self._changing: asyncio.Task[None] | None = None
         self._said = ""
 
@@ -72,7 +73,7 @@ class QuorumSeats:
 
     def clear(self) -> None:
         """Forget the learners, because this node becomes or stops being the controller."""
-        self._learners = {}
+        self._learners, self._slow = {}, SlowLearners()
         if self._changing is not None:
             self._changing.cancel()
 
@@ -104,6 +105,7 @@ class QuorumSeats:
             )
             for broker in image.brokers.values()
         }
+        members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
         voters = self._quorum.voters
         gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
         return next_step(voters, self._quorum.leader_id or 0, members, gone, self._wish(image), BEHIND_MAX)

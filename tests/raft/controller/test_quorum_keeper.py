@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ottla.raft.consensus.voter_set import Endpoint, VoterSet
-from ottla.raft.controller.quorum_keeper import Member, Step, Wish, next_step
+from ottla.raft.controller.quorum_keeper import LEARNING_S, Member, SlowLearners, Step, Wish, next_step
 
 READY = 100
 
@@ -177,3 +177,19 @@ def test_no_vote_changes_its_rack_while_a_voter_does_not_answer() -> None:
 
 def test_of_too_many_voters_one_that_does_not_answer_leaves_first() -> None:
     assert then((1, 2, 3), members(1, 2, 3, n2={"is_heard": False}), Wish(1)) == (1, 3)
+
+
+def test_a_learner_that_does_not_become_ready_lets_the_next_one_try() -> None:
+    known = members(1, 2, 3, 4, 5, n3={"silent_s": 400.0}, n4={"behind": None}, n5={"behind": None})
+    slow, learners, tried = SlowLearners(), (), []
+    for second in range(4 * int(LEARNING_S)):
+        learners = tuple(step((1, 2, 3), slow.marked(known, learners, READY, second), Wish(3)).learners)
+        tried += [learners] if tried[-1:] != [learners] else []
+    assert tried == [(4,), (5,), (4,), (5,)]
+
+
+def test_a_ready_learner_keeps_its_place_while_it_waits_for_another() -> None:
+    known = members(1, 2, 3, 4, n3={"behind": None}, n4={"behind": None})
+    slow = SlowLearners()
+    slow.marked(known, (2, 3), READY, 0)
+    assert set(step((1,), slow.marked(known, (2, 3), READY, LEARNING_S)).learners) == {2, 4}

@@ -26,7 +26,7 @@ from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.consensus.voter_changes import BEHIND_MAX
 from ottla.raft.consensus.voter_set import Endpoint, VoterRecord
-from ottla.raft.controller.quorum_keeper import Member, Wish, next_step
+from ottla.raft.controller.quorum_keeper import Member, SlowLearners, Wish, next_step
 from ottla.raft.membership.committed_tail import TAIL_PATH
 from ottla.raft.membership.forming import Formed
 from ottla.raft.membership.forming_desk import FormingDesk
@@ -69,6 +69,7 @@ class ChangingWorld(QuorumWorld):
         self.wish = Wish(replace_s=REPLACE_S)
         self._keeping = chance_of(self, "keeper")
         self._heard: dict[tuple[str, int], float] = {}  # (leader's process, node) -> when it was heard
+        self._teaching: dict[tuple[str, int], tuple[SlowLearners, tuple[int, ...]]] = {}  # by process and term
         self._is_calm = False
         self.wants_three = False  # until a majority of them is lost
         self._moves = 0
@@ -327,7 +328,10 @@ class ChangingWorld(QuorumWorld):
         for node_id, endpoint in self._lost.items():
             heard = self._heard.setdefault((leader.process, node_id), now)
             members[node_id] = Member(node_id, endpoint, silent_s=now - heard, may_vote=False, is_heard=False)
+        slow, learners = self._teaching.get((leader.process, seat.term), (SlowLearners(), ()))
+        members = slow.marked(members, learners, BEHIND_MAX, now)
         step = next_step(seat.voters, leader.node_id, members, (), self.wish, BEHIND_MAX)
+        self._teaching[leader.process, seat.term] = slow, tuple(step.learners)
         seat.teach(step.learners)
         for other in self.voters.values():
             if self._reaches(leader, other) and other.process is not None:
