@@ -57,7 +57,8 @@ class ChangingNemesis(Nemesis):
         world = self._world
         world.wish_anew()
         await self._until(lambda: any(map(_is_changing, world.leaders())), SETTLING_S, step_s=0.002)
-        for leader in filter(_is_changing, world.leaders()):
+        leader = next(filter(_is_changing, world.leaders()), None)
+        if leader is not None:
             changed = leader.quorum.voters.keys() ^ leader.quorum.place.voters.voters.keys()
             host = self._chance.choice([leader.host, *(f"v{n}" for n in changed if f"v{n}" in world.voters)])
             world.effects["end or isolation within a change of the voters"] += 1
