@@ -37,8 +37,8 @@ UNWANTED_S = 2.0
 """A node gives its seat up when the controller has not wanted it for so long. A new controller has to learn first."""
 ALONE_S = 5.0
 """A voter without a leader asks the others in such intervals whether it was removed."""
-RETRY_S = 30.0
-"""Pause after a failed attempt to take part, for example because the disk is full."""
+RETRY_S = 5.0
+"""Pause after a failed attempt to take part, for example because the disk is full. The vote may be needed."""
 
 MakeVoter = Callable[[AppliedIndex], MetadataQuorum]
 MakeObserver = Callable[[AppliedIndex, Place | None, VoterRecord | None], "MetadataObserver"]
