@@ -182,7 +182,8 @@ def test_a_log_on_the_real_disk(tmp_path: Path) -> None:
                 synced = executor.submit(log.sync)
                 log.append_as_follower(batch(1, base_offset=log.log_end_offset, epoch=number // 9))
                 log.truncate_to(Offset(log.log_end_offset - 1))
-                assert synced.result() <= log.log_end_offset
+                synced.result()  # it may have ended before the cut, and then returns the end of that moment
+                assert log.recovery_point <= log.log_end_offset
         assert executor.submit(log.sync).result() == log.log_end_offset == 120
     content = whole(log)
     log.close()
