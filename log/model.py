@@ -1,7 +1,7 @@
 """Types of the log's numbers and identities, such as Offset, LeaderEpoch and TopicId.
 
-They are distinct types so that they cannot be mixed.
- ``None`` means absent inside Ottla; only the codecs read and write Kafka's ``-1``.
+They are distinct types so that they cannot be mixed. ``None`` means absent inside Ottla; only the codecs read and write
+Kafka's ``-1``.
 """
 
 from typing import NamedTuple, NewType
@@ -35,6 +35,9 @@ A topic that is deleted and created again under the same name gets a new one.
 
 DirectoryId = NewType("DirectoryId", str)
 """A data directory's identity, created when the directory is formatted; the same form as a TopicId (KIP-858)."""
+
+new_tuple = tuple.__new__
+"""``new_tuple(Class, fields)`` creates a NamedTuple in a third of its constructor's time. It is for the hot paths."""
 
 
 class TopicPartition(NamedTuple):

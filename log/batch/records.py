@@ -5,6 +5,7 @@ batch_format.py describes the layout, and batch_builder.py builds batches. This 
 
 import struct
 from collections.abc import Iterator
+from typing import Any
 
 from ..environment.storage import Buffer
 from ..errors import CorruptBatch
@@ -32,9 +33,12 @@ from .record_decoder import Columns, decode_records
 
 _OFFSET = struct.Struct(">q")
 _INT32 = struct.Struct(">i")
+_PLACE = struct.Struct(">qii")
 _CRC = struct.Struct(">I")
 _ATTRIBUTES = struct.Struct(">h")
 CRC_POSITION, ATTRIBUTES_POSITION, MAX_TIMESTAMP_POSITION = 17, 21, 35
+_PLACE_BYTES = _PLACE.size
+_new = object.__new__
 
 
 class RecordBatch:
@@ -87,12 +91,15 @@ class RecordBatch:
         The CRC is not checked; see ``verify_crc``.
         """
         batch = cls.parse_header(buffer, position)
+        if not position and batch.size_bytes == len(buffer):
+            batch.buffer = buffer
+            return batch
         end = position + batch.size_bytes
         if end > len(buffer):
             raise CorruptBatch(
                 f"a batch of {batch.size_bytes} bytes starts at byte {position} of {len(buffer)}: it is cut short"
             )
-        batch.buffer = buffer if position == 0 and end == len(buffer) else memoryview(buffer)[position:end]
+        batch.buffer = memoryview(buffer)[position:end]
         return batch
 
     @classmethod
@@ -100,15 +107,15 @@ class RecordBatch:
         """Parse only the 61 bytes of a header, for a batch that may be incomplete. ``buffer`` is then empty."""
         if position < 0 or len(buffer) - position < HEADER_SIZE:
             raise CorruptBatch(f"{len(buffer) - position} bytes are too few for a batch header")
-        batch = cls.__new__(cls)
+        batch = _new(cls)
         (
-            batch.base_offset,
+            base_offset,
             length,
             epoch,
             batch.magic,
             batch.crc,
             batch.attributes,
-            batch.last_offset_delta,
+            last_offset_delta,
             batch.base_timestamp,
             batch.max_timestamp,
             producer_id,
@@ -116,10 +123,11 @@ class RecordBatch:
             sequence,
             batch.record_count,
         ) = HEADER.unpack_from(buffer, position)
-        batch.last_offset = last_offset = Offset(batch.base_offset + batch.last_offset_delta)
-        batch.next_offset = Offset(last_offset + 1)
-        batch.size_bytes = length + PREFIX_SIZE
-        if batch.size_bytes < HEADER_SIZE:
+        batch.base_offset, batch.last_offset_delta = base_offset, last_offset_delta
+        batch.last_offset = last_offset = base_offset + last_offset_delta
+        batch.next_offset = last_offset + 1
+        batch.size_bytes = size_bytes = length + PREFIX_SIZE
+        if size_bytes < HEADER_SIZE:
             raise CorruptBatch(f"a batch length of {length} at byte {position} is impossible")
         batch.leader_epoch = None if epoch < 0 else epoch
         batch.producer_id = None if producer_id < 0 else producer_id
@@ -166,6 +174,17 @@ class RecordBatch:
                 f"the batch at offset {self.base_offset} has CRC {actual:#010x}, but its header says {self.crc:#010x}"
             )
 
+    def stamped(self, base_offset: Offset, leader_epoch: LeaderEpoch) -> tuple[bytes, Buffer]:
+        """Return the whole batch in two parts, with this base offset and leader epoch, and update this object's fields.
+
+        The CRC does not cover the two.
+        """
+        self.base_offset, self.leader_epoch = base_offset, leader_epoch
+        last_offset: Any = base_offset + self.last_offset_delta  # Offset() would be two more calls for each batch
+        self.last_offset, self.next_offset = last_offset, last_offset + 1
+        place = _PLACE.pack(base_offset, self.size_bytes - PREFIX_SIZE, leader_epoch)
+        return place, memoryview(self.buffer)[_PLACE_BYTES:]
+
     def stamped_header(
         self, base_offset: Offset, leader_epoch: LeaderEpoch, log_append_time_ms: int | None = None
     ) -> bytes:
@@ -174,11 +193,8 @@ class RecordBatch:
         Base offset and leader epoch are set; the CRC does not cover them. If ``log_append_time_ms`` is given (topics
         with LogAppendTime), timestamp and CRC are set too.
         """
-        self.base_offset, self.leader_epoch = base_offset, leader_epoch
-        self.last_offset = last_offset = Offset(base_offset + self.last_offset_delta)
-        self.next_offset = Offset(last_offset + 1)
-        header = bytearray(self.buffer[:HEADER_SIZE])
-        stamp(header, base_offset, leader_epoch)
+        place, rest = self.stamped(base_offset, leader_epoch)
+        header = bytearray(place + rest[: HEADER_SIZE - _PLACE_BYTES])
         if log_append_time_ms is not None:
             self._stamp_time(header, log_append_time_ms)
         return bytes(header)

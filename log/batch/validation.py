@@ -43,12 +43,14 @@ def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: b
     if batch.size_bytes != len(data):
         raise InvalidBatch("INVALID_RECORD", "send exactly one batch per partition in a produce request")
     batch.verify_crc()
-    _check_attributes(batch)
+    if batch.attributes:
+        _check_attributes(batch)
     _check_counts(batch)
     _check_timestamps(batch)
     if config.message_timestamp_type == "CreateTime":  # otherwise the producer's timestamps are replaced
         _check_clock(batch, config, now_ms)
-    _check_producer(batch, needs_sequence=not by_coordinator)
+    if batch.producer_id is not None:
+        _check_producer(batch, needs_sequence=not by_coordinator)
     if batch.size_bytes > config.segment_bytes:
         raise InvalidBatch(
             "RECORD_LIST_TOO_LARGE",
@@ -93,12 +95,16 @@ def validated_from_leader(data: Buffer, log_end_offset: Offset, latest_epoch: Le
 
     Raises CorruptBatch or UnexpectedOffset.
     """
-    batches = list(batches_in(data))
+    if not data:
+        return []
+    batches = [RecordBatch.parse(data)]
+    if batches[0].size_bytes < len(data):
+        batches = list(batches_in(data))
     expected, epoch = log_end_offset, latest_epoch
     for batch in batches:
         check_stored(batch)
         batch.verify_crc()
-        if batch.is_control:
+        if batch.attributes & CONTROL_BIT:
             read_marker(batch)
         if batch.base_offset < expected:  # a larger offset is valid, because compaction leaves gaps
             raise UnexpectedOffset(f"the leader sent offset {batch.base_offset} but {expected} is next")
@@ -132,8 +138,7 @@ def _check_counts(batch: RecordBatch) -> None:
             f"{batch.record_count} records and a last offset delta of {batch.last_offset_delta} do not match",
         )
     # A record count that is too large for the bytes would use up offsets that no record ever has.
-    uncompressed = batch.attributes & CODEC_MASK == Compression.NONE
-    content_max = batch.size_bytes - HEADER_SIZE if uncompressed else MAX_DECOMPRESSED_BYTES
+    content_max = MAX_DECOMPRESSED_BYTES if batch.attributes & CODEC_MASK else batch.size_bytes - HEADER_SIZE
     if batch.record_count * RECORD_BYTES_MIN > content_max:
         raise InvalidBatch("INVALID_RECORD", f"{batch.record_count} records do not fit into {content_max} bytes")
 
@@ -165,8 +170,6 @@ def _check_clock(batch: RecordBatch, config: LogConfig, now_ms: int) -> None:
 
 
 def _check_producer(batch: RecordBatch, *, needs_sequence: bool) -> None:
-    if batch.producer_id is None:
-        return
     if batch.producer_epoch is None or (needs_sequence and batch.base_sequence is None):
         raise InvalidBatch(
             "INVALID_RECORD", f"producer {batch.producer_id} sent a batch without an epoch or without a sequence"

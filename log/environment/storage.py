@@ -165,8 +165,14 @@ class SystemFile:
 
     def append_many(self, parts: Sequence[Buffer]) -> None:
         """See File.append_many."""
+        if len(parts) == 1 and (wanted := len(parts[0])) <= WRITE_BYTES_MAX:
+            written = os.pwrite(self.descriptor, parts[0], self._size)
+            self._size += written
+            if written < wanted:
+                self.append(parts[0][written:])
+            return
         wanted = sum(map(len, parts))
-        if wanted <= WRITE_BYTES_MAX and len(parts) <= WRITE_PARTS_MAX:  # the usual case needs one call without copies
+        if wanted <= WRITE_BYTES_MAX and len(parts) <= WRITE_PARTS_MAX:  # one call, and no copy
             written = os.pwritev(self.descriptor, parts, self._size)
             self._size += written
             if written < wanted:

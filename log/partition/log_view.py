@@ -122,6 +122,11 @@ class LogView:
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
         return segment.pass_on(offset, max_bytes, upper_bound)
 
+    def last_batch_from(self, offset: Offset) -> bytes | None:
+        """Return everything from ``offset`` to the log's end if that is one small batch in memory. Otherwise None."""
+        tail = self._segments.active.tail
+        return tail[1] if tail is not None and tail[0] == offset and offset >= self.log_start_offset else None
+
     def loading(self, offset: Offset, max_bytes: int) -> Callable[[], None]:
         """Return a function that gets this part of the log from disk into memory, so that ``read`` is quick.
 

@@ -12,7 +12,7 @@ from ..environment.clock import Clock
 from ..environment.failpoints import failpoint
 from ..environment.storage import Buffer, Storage
 from ..errors import CorruptLog, StorageFull
-from ..model import LeaderEpoch, Offset, TopicId, TopicPartition
+from ..model import LeaderEpoch, Offset, TopicId, TopicPartition, new_tuple
 from ..segment.segments import SegmentList
 from .data_directory import DataDirectory
 from .durability import Durability
@@ -50,7 +50,6 @@ class LogWriter(LogView):
         """Create the log from what recovery found. Use ``open`` instead."""
         segments = SegmentList(storage, directory, config, recovered.segments)
         super().__init__(storage, directory, topic_partition, topic_id, recovered, segments, recovery_point)
-        self._flushes_before_ack = config.flushes_before_ack  # each record needs it
         self._clock = clock
         self._shared = data_directory
         self.first_dirty_offset = self.log_start_offset  # below it, each key was unique after the last cleaning
@@ -64,6 +63,9 @@ class LogWriter(LogView):
         self._durability = Durability(
             storage, directory, data_directory, segments, self._epochs, self._snapshots, self._sync_point
         )
+        # False as long as the log has had neither a flush setting nor a promise since it was opened.
+        self.may_need_syncs = self._durability.promise.given
+        self._derive_from(config)
 
     @property
     def config(self) -> LogConfig:
@@ -75,7 +77,15 @@ class LogWriter(LogView):
         if config.flushes_before_ack and not self.config.flushes_before_ack:
             self._durability.promise_from_now()
         self._segments.config = config
+        self._derive_from(config)
+
+    def _derive_from(self, config: LogConfig) -> None:
+        """Store the conclusions from the settings that each append needs."""
         self._flushes_before_ack = config.flushes_before_ack
+        self.stores_as_sent = config.stores_as_sent
+        self.is_restoring = config.is_restoring
+        if config.flushes_before_ack or config.flush_messages is not None or config.flush_ms is not None:
+            self.may_need_syncs = True
 
     def append_as_leader(
         self,
@@ -94,17 +104,20 @@ class LogWriter(LogView):
         """
         latest_epoch = self._epochs.cache.latest
         assert latest_epoch is None or leader_epoch >= latest_epoch
-        config = self._segments.config
-        batch = validated(data, config, self._clock.now_ms(), by_coordinator=by_coordinator)
-        duplicate = self._producers.check(batch, may_be_forgotten=may_be_forgotten, in_transaction=in_transaction)
-        by_broker = config.message_timestamp_type == "LogAppendTime"
-        if duplicate is not None:
-            time_ms = duplicate.timestamp if by_broker else None
-            return AppendResult(duplicate.base_offset, duplicate.last_offset, time_ms, self.log_start_offset, True)
-        time_ms = self._clock.now_ms() if by_broker else None
-        header = batch.stamped_header(self.log_end_offset, leader_epoch, time_ms)
-        self._append_run([batch], (header, memoryview(data)[HEADER_SIZE:]))
-        return AppendResult(batch.base_offset, batch.last_offset, time_ms, self.log_start_offset, False)
+        config, now_ms = self._segments.config, self._clock.now_ms()
+        batch = validated(data, config, now_ms, by_coordinator=by_coordinator)
+        time_ms = now_ms if config.message_timestamp_type == "LogAppendTime" else None
+        if batch.producer_id is not None:
+            first = self._producers.check(batch, may_be_forgotten=may_be_forgotten, in_transaction=in_transaction)
+            if first is not None:
+                time_ms = None if time_ms is None else first.timestamp
+                return AppendResult(first.base_offset, first.last_offset, time_ms, self.log_start_offset, True)
+        if time_ms is None:
+            parts = batch.stamped(self.log_end_offset, leader_epoch)
+        else:
+            parts = batch.stamped_header(self.log_end_offset, leader_epoch, time_ms), memoryview(data)[HEADER_SIZE:]
+        self._append_run((batch,), parts, batch.size_bytes, now_ms)
+        return new_tuple(AppendResult, (batch.base_offset, batch.last_offset, time_ms, self.log_start_offset, False))
 
     def append_marker(self, marker: Marker, leader_epoch: LeaderEpoch, *, raises_epoch: bool) -> Offset:
         """Append the end of a producer's transaction, unless the log has it already.
@@ -114,10 +127,9 @@ class LogWriter(LogView):
         StorageFailed; the log is then unchanged.
         """
         if not self._producers.check_marker(marker, raises_epoch=raises_epoch):
-            data = build_marker(marker, self._clock.now_ms())
-            batch = RecordBatch.parse(data)
-            header = batch.stamped_header(self.log_end_offset, leader_epoch)
-            self._append_run([batch], (header, data[HEADER_SIZE:]))
+            now_ms = self._clock.now_ms()
+            batch = RecordBatch.parse(build_marker(marker, now_ms))
+            self._append_run((batch,), batch.stamped(self.log_end_offset, leader_epoch), batch.size_bytes, now_ms)
         return self.log_end_offset
 
     def append_as_follower(self, data: Buffer) -> Offset:
@@ -131,16 +143,15 @@ class LogWriter(LogView):
             self._start_inside_first(data)
         end = self.log_end_offset
         batches = validated_from_leader(data, end, self._epochs.cache.latest)
-        if len(batches) != 1 or batches[0].base_offset != end:
-            self._expect_gaps(batches, end)
-        if len(batches) == 1:
-            self._append_run(batches, (data,))
+        if len(batches) == 1 and batches[0].base_offset == end:
+            self._append_run(batches, (data,), len(data), self._clock.now_ms())
             return self.log_end_offset
+        self._expect_gaps(batches, end)
         view = memoryview(data)
         position = 0
         for run in self._segments.runs(batches):
             size = sum(batch.size_bytes for batch in run)
-            self._append_run(run, (view[position : position + size],))
+            self._append_run(run, (view[position : position + size],), size, self._clock.now_ms())
             position += size
         return self.log_end_offset
 
@@ -220,7 +231,8 @@ class LogWriter(LogView):
     @property
     def lasting_log_start(self) -> Offset:
         """The offset below which no record comes back, not even after a crash."""
-        return min(self.log_start_offset, self.written_log_start)
+        start, written = self.log_start_offset, self.written_log_start
+        return start if start < written else written
 
     def _start_inside_first(self, data: Buffer) -> None:
         """If ``data`` begins with a batch that contains the start of this empty log, start the log with that batch.
@@ -246,41 +258,38 @@ class LogWriter(LogView):
             end = batch.next_offset
 
     @failpoint("log.append")
-    def _append_run(self, run: Sequence[RecordBatch], parts: Sequence[Buffer]) -> None:
-        """Write batches that go into one segment: first their epochs, then their bytes, then the state in memory."""
-        last = run[-1]
-        size = last.size_bytes if len(run) == 1 else sum(batch.size_bytes for batch in run)
-        now_ms = self._clock.now_ms()
+    def _append_run(self, run: Sequence[RecordBatch], parts: Sequence[Buffer], size: int, now_ms: int) -> None:
+        """Write batches that go into one segment: first their epochs, then their bytes, then the state in memory.
+
+        ``parts`` have ``size`` bytes together.
+        """
+        last, segments = run[-1], self._segments
         self._shared.admit(size)
         epochs_before = self._epochs.cache
         try:
-            if self._segments.roll_if_needed(size, last.last_offset, last.max_timestamp, now_ms):
+            if segments.roll_if_needed(size, last.last_offset, last.max_timestamp, now_ms):
                 self._note_rolled()
             if last.leader_epoch != epochs_before.latest or not self._epochs.is_saved:
                 self._assign_epochs((batch.leader_epoch, batch.base_offset) for batch in run)
-            self._segments.active.append(parts, run)
+            active = segments.active
+            active.append(parts, run)
         except (OSError, CorruptLog) as error:
             self._epochs.take_back(epochs_before)
             raise self._shared.as_ours(error) from error
         self.log_end_offset = last.next_offset
-        self._note_appended(run, size, now_ms)
+        self._is_settled = False
+        if active.first_append_ms is None:
+            active.first_append_ms = now_ms
+        for batch in run:
+            if batch.producer_id is not None and (aborted := self._producers.update(batch, now_ms)) is not None:
+                active.aborted.append(aborted)
+                self._has_aborted = True
+        self._shared.note_appended(size, self._sync_point.appended(size))
 
     def _note_rolled(self) -> None:
         self._snapshots.take(self.log_end_offset, self._producers.capture())
         # Recovery cannot distinguish a torn segment that has a successor from damage, so flush soon.
         self._shared.on_flush_wanted()
-
-    def _note_appended(self, run: Sequence[RecordBatch], size: int, now_ms: int) -> None:
-        self._is_settled = False
-        active = self._segments.active
-        if active.first_append_ms is None:
-            active.first_append_ms = now_ms
-        for batch in run:
-            aborted = None if batch.producer_id is None else self._producers.update(batch, now_ms)
-            if aborted is not None:
-                active.aborted.append(aborted)
-                self._has_aborted = True
-        self._shared.note_appended(size, self._sync_point.appended(size))
 
     @failpoint("log.epoch")
     def _assign_epochs(self, starts: Iterable[tuple[LeaderEpoch | None, Offset]]) -> None:

@@ -33,9 +33,10 @@ class EntryFile:
         self._entry = entry
         self._written: int | None = None  # None: the file has not been read yet
         self._unwritten: list[Entry] = []
+        self.wants_flush = False  # enough entries were added to write them
 
     def __len__(self) -> int:
-        return self.written + len(self._unwritten)
+        return (self._written or self.written) + len(self._unwritten)
 
     @property
     def written(self) -> int:
@@ -87,11 +88,7 @@ class EntryFile:
     def append(self, *entry: int) -> None:
         """Add an entry, in memory."""
         self._unwritten.append(entry)
-
-    @property
-    def wants_flush(self) -> bool:
-        """Whether enough entries are in memory to write them."""
-        return len(self._unwritten) >= UNWRITTEN_MAX
+        self.wants_flush = len(self._unwritten) >= UNWRITTEN_MAX
 
     def search(self, value: int, column: int = 0) -> tuple[int, Entry | None]:
         """Return how many entries have less than ``value`` in ``column``, and the last of them.
@@ -123,6 +120,7 @@ class EntryFile:
                 file.append(b"".join(self._entry.pack(*entry) for entry in self._unwritten))
         self._written = len(self)
         self._unwritten.clear()
+        self.wants_flush = False
 
     def _search_file(self, file: File, value: int, column: int) -> tuple[int, Entry | None]:
         low, high = 0, self.written  # entries below ``low`` are smaller, those from ``high`` on are not

@@ -8,7 +8,7 @@ from ..batch.records import RecordBatch
 from ..batch.validation import check_stored
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch, CorruptLog
-from ..model import Offset
+from ..model import Offset, new_tuple
 from .index import INT32_MAX
 from .producer_snapshot import SNAPSHOT_SUFFIX
 from .segment_names import DELETED, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, segment_name
@@ -105,8 +105,8 @@ class Segment(SegmentReader):
 
     def has_room_for(self, size_bytes: int, last_offset: Offset, segment_bytes: int) -> bool:
         """Return whether batches of this size, up to ``last_offset``, fit into a segment of ``segment_bytes``."""
-        fits = self.size_bytes + size_bytes <= min(segment_bytes, INT32_MAX)
-        return fits and last_offset - self.base_offset <= INT32_MAX
+        size_bytes += self.size_bytes
+        return size_bytes <= segment_bytes and size_bytes <= INT32_MAX and last_offset - self.base_offset <= INT32_MAX
 
     def append(self, parts: Sequence[Buffer], batches: Sequence[RecordBatch]) -> None:
         """Write whole batches, whose bytes are ``parts``, with one gathered write.
@@ -114,21 +114,22 @@ class Segment(SegmentReader):
         After an OSError the file has been cut back and nothing has changed. CorruptLog means that it could not be cut
         back, and this segment must not be written again.
         """
+        small = b"".join(parts) if len(batches) == 1 and batches[0].size_bytes <= TAIL_BYTES_MAX else None
         try:
-            self._file.append_many(parts)
+            self._file.append_many(parts if small is None else (small,))
         except OSError as error:
             self._cut_back(error)
             raise
-        if not self.size_bytes:
+        offset, position = self.next_offset, self.size_bytes
+        if not position:
             self._first_timestamp = batches[0].max_timestamp
-        self._remember_start(self.next_offset, self.size_bytes)
-        short = len(batches) == 1 and batches[0].size_bytes <= TAIL_BYTES_MAX
-        self._tail = (self.next_offset, b"".join(parts)) if short else None
+        self._remember_start(offset, position)
+        self.tail = None if small is None else (offset, small)
         self.is_sealed = False
         for batch in batches:
-            self.note_batch(batch, self.size_bytes)
-            self.size_bytes += batch.size_bytes
-        self.next_offset = batches[-1].next_offset
+            self.note_batch(batch, position)
+            self.size_bytes = position = position + batch.size_bytes
+        self.next_offset = batch.next_offset
         if self.index.file.wants_flush:
             self.try_to_flush_indexes()
 
@@ -198,7 +199,7 @@ class Segment(SegmentReader):
         """
         self.cuts += 1
         self._starts.clear()
-        self._tail = None
+        self.tail = None
         self._file.truncate(position)
         self.cut_unsynced = True
         self.index.truncate_to_position(position)
@@ -227,7 +228,7 @@ class Segment(SegmentReader):
 
         After an OSError they may be incomplete.
         """
-        self._tail = None
+        self.tail = None
         if (largest := self._largest_timestamp()) is not None:
             self.time_index.append_if_later(largest)
         self._flush_indexes()
@@ -346,7 +347,7 @@ class Segment(SegmentReader):
     def _note_timestamp(self, batch: RecordBatch) -> None:
         largest = self._largest
         if batch.max_timestamp > (-1 if largest is None else largest[0]):
-            self._largest = TimedOffset(batch.max_timestamp, batch.last_offset)
+            self._largest = new_tuple(TimedOffset, (batch.max_timestamp, batch.last_offset))
 
     def _largest_timestamp(self) -> TimedOffset | None:
         """Return the largest timestamp, which is searched at the first call.

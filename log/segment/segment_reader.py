@@ -66,7 +66,7 @@ class SegmentReader:
         self.size_bytes = self._file.size()
         self._index_interval_bytes = index_interval_bytes
         self._starts: dict[Offset, int] = {}  # offsets known to start a batch, where readers at the tail continue
-        self._tail: tuple[Offset, bytes] | None = None  # first offset and bytes of the last batch, if it is small
+        self.tail: tuple[Offset, bytes] | None = None  # first offset and bytes of the last batch, if it is small
 
     def read(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> bytes:
         """Return whole batches from the one that contains ``offset``, all below ``upper_bound``.
@@ -74,7 +74,7 @@ class SegmentReader:
         They have at most ``max_bytes``, but a single larger batch is returned whole. Returns no bytes if there is none.
         Raises CorruptLog if a length is impossible.
         """
-        tail = self._tail
+        tail = self.tail
         if tail is not None and offset == tail[0] and upper_bound >= self.next_offset and len(tail[1]) <= max_bytes:
             return tail[1]
         start = self._find(offset)
@@ -89,7 +89,7 @@ class SegmentReader:
 
     def pass_on(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
         """Return the same as ``read``, but as a piece of the file if that is large. The batches are not looked at."""
-        if self._tail is None or offset != self._tail[0]:
+        if self.tail is None or offset != self.tail[0]:
             start, size = self._extent(offset, max_bytes, upper_bound)
             if size >= PIECE_BYTES_MIN:
                 return self._file.piece(start, size)

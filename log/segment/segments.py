@@ -62,14 +62,18 @@ class SegmentList:
 
         After an OSError nothing has changed.
         """
-        active = self.active
+        active, config = self.active, self.config
         if active.size_bytes == 0:  # an empty segment accepts a batch of any size
             return False
         known = self._accepts_until
-        is_known = known is not None and known[0] is self.config and known[1] is active and -1 < newest_ms < known[2]
-        old = not is_known and self._is_old(newest_ms, now_ms)
-        has_room = active.has_room_for(size_bytes, last_offset, self.config.segment_bytes)
-        if has_room and not old and active.index_bytes <= self.config.segment_index_bytes:
+        if (
+            active.has_room_for(size_bytes, last_offset, config.segment_bytes)
+            and active.index_bytes <= config.segment_index_bytes
+            and (
+                (known is not None and known[0] is config and known[1] is active and -1 < newest_ms < known[2])
+                or not self._is_old(newest_ms, now_ms)
+            )
+        ):
             return False
         if active.cut_unsynced:
             # This rare sync is awaited, because after a power failure the cut-off bytes could be back in this segment,

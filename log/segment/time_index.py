@@ -52,10 +52,10 @@ class TimeIndex:
 
     def append_if_later(self, entry: TimedOffset) -> None:
         """Add a largest timestamp, unless it is not above the last entry's."""
-        if self.last is not None and entry.timestamp_ms <= self.last.timestamp_ms:
-            return
-        self.file.append(entry.timestamp_ms, entry.offset - self._base_offset)
-        self._last = entry
+        last, (timestamp_ms, offset) = self.last, entry
+        if last is None or timestamp_ms > last.timestamp_ms:
+            self.file.append(timestamp_ms, offset - self._base_offset)
+            self._last = entry
 
     def lookup(self, timestamp_ms: int) -> TimedOffset | None:
         """Return the last entry not above ``timestamp_ms``, or None if the search must begin at the segment's start.
