@@ -7,19 +7,24 @@ again.
 """
 
 import struct
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Sequence, Sized
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from ottla.log.model import new_tuple
+
 from .records import Request, Response
 
 PREFIX = struct.Struct(">II")
+_PREFIX_BYTES = PREFIX.size
 MAX_FRAME_BYTES = 32 << 20
 """Limit for both sides: one batch of the largest size that a topic may allow, and some more."""
 
 Buffer = bytes | bytearray | memoryview
-FrameT = TypeVar("FrameT")
+JOINED_BYTES_MAX = 8 << 10
+"""Up to this size of its batches, a frame is sent faster as one copy than in parts."""
+FrameT = TypeVar("FrameT", "RequestFrame", "ResponseFrame")
 PartT = TypeVar("PartT", bound=Sized)
 
 
@@ -61,8 +66,10 @@ def frame_parts(correlation_id: int, message: Request | Response, batches: Seque
 
 
 def encode_frame(correlation_id: int, message: Request | Response, batches: Sequence[Buffer] = ()) -> bytes:
-    """Return one frame as bytes, with one copy."""
-    return b"".join(frame_parts(correlation_id, message, batches))
+    """Return one frame as bytes. The batches are copied."""
+    header, body = _encoder.encode((correlation_id, message)), b"".join(batches)
+    size = len(header)
+    return b"".join((PREFIX.pack(4 + size + len(body), size), header, body))
 
 
 def _correlation_id(header: Buffer) -> int | None:
@@ -77,27 +84,27 @@ def _correlation_id(header: Buffer) -> int | None:
 class _FrameDecoder(Generic[FrameT]):
     """Decodes frames of one kind. ``decode`` raises BadFrame unless its argument is exactly one frame."""
 
-    def __init__(self, message_type: object, frame: Callable[[int, Any, memoryview], FrameT]) -> None:
+    def __init__(self, message_type: object, frame: type[FrameT]) -> None:
         self._decoder = msgspec.msgpack.Decoder(tuple[int, message_type])  # type: ignore[valid-type]
-        self._frame = frame
+        self._frame: type[FrameT] = frame
 
     def decode(self, frame: Buffer) -> FrameT:
         size = len(frame)
-        if size < PREFIX.size:
-            raise BadFrame(f"a frame of {size} bytes is shorter than its prefix of {PREFIX.size}")
+        if size < _PREFIX_BYTES:
+            raise BadFrame(f"a frame of {size} bytes is shorter than its prefix of {_PREFIX_BYTES}")
         length, header_length = PREFIX.unpack_from(frame)
         if length != size - 4:
             raise BadFrame(f"the frame says that {length} bytes follow its length, but {size - 4} do")
-        end = PREFIX.size + header_length
+        end = _PREFIX_BYTES + header_length
         if end > size:
             raise BadFrame(f"a header of {header_length} bytes does not fit into a frame of {size}")
         view = memoryview(frame)
         try:
-            correlation_id, message = self._decoder.decode(view[PREFIX.size : end])
+            correlation_id, message = self._decoder.decode(view[_PREFIX_BYTES:end])
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            number = _correlation_id(view[PREFIX.size : end])
+            number = _correlation_id(view[_PREFIX_BYTES:end])
             raise BadFrame(f"the frame's header is not a valid message: {error}", number) from error
-        return self._frame(correlation_id, message, view[end:])
+        return new_tuple(self._frame, (correlation_id, message, view[end:]))
 
 
 decode_request = _FrameDecoder(Request, RequestFrame).decode

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from struct import Struct
 from typing import NamedTuple
 
-from ottla.log.model import TopicIdPartition
+from ottla.log.model import Offset, TopicIdPartition, new_tuple
 
 from .frames import BadFrame, Buffer, split_batches
 
@@ -27,10 +27,12 @@ _POSITION = Struct(">IQ")
 _ONE_POSITION = Struct(">IIQ")
 _NEWS = Struct(">IIIQQ")
 _ONE_NEWS = Struct(">IIIIQQ")
+_ONE_POSITION_BYTES, _ONE_ANSWER = _ONE_POSITION.size, _ANSWER + 1
+ONE_ANSWER_HEAD_BYTES = _ONE_NEWS.size
 
-Position = tuple[int, int]
+Position = tuple[int, Offset]
 """A partition's number and the offset from which to fetch."""
-News = tuple[int, int, int, int, int]
+News = tuple[int, int, int, Offset, Offset]
 """A partition's number, leader epoch, size of its batches, high watermark and log start offset."""
 
 
@@ -44,14 +46,15 @@ class ShortAnswer(NamedTuple):
 def encode_question(positions: Sequence[Position]) -> bytes:
     """Return a question."""
     if len(positions) == 1:
-        return _ONE_POSITION.pack(_QUESTION, *positions[0])
+        number, offset = positions[0]
+        return _ONE_POSITION.pack(_QUESTION, number, offset)
     return b"".join((_HEAD.pack(_QUESTION), *(_POSITION.pack(*each) for each in positions)))
 
 
 def decode_question(message: Buffer) -> Iterable[Position]:
     """Return the positions in a question. Raises BadFrame."""
     size = len(message)
-    if size == _ONE_POSITION.size:
+    if size == _ONE_POSITION_BYTES:
         head, number, offset = _ONE_POSITION.unpack(message)
         positions: Iterable[Position] = ((number, offset),)
     elif size >= _HEAD.size and (size - _HEAD.size) % _POSITION.size == 0:
@@ -67,17 +70,22 @@ def decode_question(message: Buffer) -> Iterable[Position]:
 def encode_answer(news: Sequence[News]) -> bytes:
     """Return an answer without its batches, which follow."""
     if len(news) == 1:
-        return _ONE_NEWS.pack(_ANSWER + 1, *news[0])
+        return _ONE_NEWS.pack(_ONE_ANSWER, *news[0])
     return b"".join((_HEAD.pack(_ANSWER + len(news)), *(_NEWS.pack(*each) for each in news)))
+
+
+def encode_one_answer(number: int, epoch: int, high_watermark: Offset, log_start: Offset, batches: bytes) -> bytes:
+    """Return a whole answer for one partition."""
+    return _ONE_NEWS.pack(_ONE_ANSWER, number, epoch, len(batches), high_watermark, log_start) + batches
 
 
 def decode_answer(message: Buffer) -> ShortAnswer:
     """Return an answer. Raises BadFrame."""
     view = memoryview(message)
-    if len(view) >= _ONE_NEWS.size:
-        head, *first = _ONE_NEWS.unpack_from(view)
-        if head == _ANSWER + 1 and first[2] == len(view) - _ONE_NEWS.size:
-            return ShortAnswer((tuple(first),), (view[_ONE_NEWS.size :],))
+    if (rest := len(message) - ONE_ANSWER_HEAD_BYTES) >= 0:
+        fields = _ONE_NEWS.unpack_from(message)
+        if fields[0] == _ONE_ANSWER and fields[3] == rest:
+            return new_tuple(ShortAnswer, ((fields[1:],), (view[ONE_ANSWER_HEAD_BYTES:],)))
     if len(view) < _HEAD.size:
         raise BadFrame(f"a short answer cannot have {len(view)} bytes")
     (head,) = _HEAD.unpack_from(view)

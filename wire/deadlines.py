@@ -3,43 +3,48 @@
 import asyncio
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from itertools import count
 
 SLACK = 64
 """The heap may have this many entries more than twice the active ones before it is cleaned."""
 
 
 class Deadlines:
-    """A set of timeouts. ``add`` and ``discard`` only change a heap and a dict.
+    """A set of timeouts. ``add`` and ``discard`` only change a dict.
 
-    Timers of the event loop cost more, so there is only one, set for the earliest timeout.
+    Timers of the event loop cost more, so there is only one, set for the earliest timeout. When it fires, the timeouts
+    that are left are sorted into a heap. Most have been discarded by then.
     """
 
     def __init__(self) -> None:
-        self._numbers = count()
-        self._heap: list[tuple[float, int]] = []  # includes discarded entries
-        self._wanted: dict[int, Callable[[], None]] = {}
+        self._number = 0
+        self._recent: dict[int, tuple[float, Callable[[], None]]] = {}  # added since the timer last fired
+        self._heap: list[tuple[float, int]] = []  # the others, and some that were discarded
+        self._wanted: dict[int, Callable[[], None]] = {}  # of the heap
+        self._time: Callable[[], float]  # of the timer's event loop
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = 0.0
 
     def __len__(self) -> int:
-        return len(self._wanted)
+        return len(self._recent) + len(self._wanted)
 
     def add(self, wait_s: float, expired: Callable[[], None]) -> int:
         """Call ``expired`` after ``wait_s`` seconds, unless the returned number is discarded before.
 
         It must not raise.
         """
-        due_s = asyncio.get_running_loop().time() + wait_s
-        number = next(self._numbers)
-        self._wanted[number] = expired
-        heappush(self._heap, (due_s, number))
+        if self._timer is None:
+            self._time = asyncio.get_running_loop().time  # not each time, because it costs a system call
+        due_s = self._time() + wait_s
+        number = self._number = self._number + 1
+        self._recent[number] = due_s, expired
         if self._timer is None or due_s < self._timer_due_s:
             self._set_timer(due_s)
         return number
 
     def discard(self, number: int) -> None:
         """Cancel a timeout. Unknown numbers are ignored."""
+        if self._recent.pop(number, None) is not None:
+            return
         self._wanted.pop(number, None)
         if len(self._heap) > 2 * len(self._wanted) + SLACK:
             self._heap = [entry for entry in self._heap if entry[1] in self._wanted]
@@ -53,6 +58,10 @@ class Deadlines:
 
     def _look(self) -> None:
         self._timer = None
+        recent, self._recent = self._recent, {}
+        for number, (due_s, callback) in recent.items():
+            self._wanted[number] = callback
+            heappush(self._heap, (due_s, number))
         # The event loop may call early by the clock's resolution. The timeout it was set for counts as due.
         now_s = max(asyncio.get_running_loop().time(), self._timer_due_s)
         passed = []

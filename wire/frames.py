@@ -32,6 +32,8 @@ _MASKED = 0x80
 _SHORT = struct.Struct(">BB")
 _MEDIUM = struct.Struct(">BBH")
 _LONG = struct.Struct(">BBQ")
+_SHORT_MASKED = struct.Struct(">BB4s")
+_MEDIUM_MASKED = struct.Struct(">BBH4s")
 _NOTHING = memoryview(b"")
 
 
@@ -76,6 +78,23 @@ def frame_header(opcode: int, size: int, *, masked: bool = False) -> bytes:
     return _LONG.pack(_FIN | opcode, mask | 127, size)
 
 
+def small_frame(payload: bytes) -> bytes:
+    """Return a server's binary message of less than 64 KB as a frame."""
+    size = len(payload)
+    if size <= CONTROL_BYTES_MAX:
+        return _SHORT.pack(_WHOLE_BINARY, size) + payload
+    return _MEDIUM.pack(_WHOLE_BINARY, 126, size) + payload
+
+
+def small_masked_frame(payload: bytes, key: bytes) -> bytes:
+    """Return a client's binary message of less than 64 KB as a frame."""
+    size, masked = len(payload), bytearray(payload)
+    apply_mask(key, masked)
+    if size <= CONTROL_BYTES_MAX:
+        return _SHORT_MASKED.pack(_WHOLE_BINARY, _MASKED | size, key) + masked
+    return _MEDIUM_MASKED.pack(_WHOLE_BINARY, _MASKED | 126, size, key) + masked
+
+
 class _Head:
     """The parsed header of a frame."""
 
@@ -98,10 +117,8 @@ class FrameReader:
     ) -> None:
         self._take = take
         self._data = scratch
-        self._scratch = memoryview(scratch)
+        self.scratch = memoryview(scratch)
         self._masked = masked
-        self._mask_bit = _MASKED if masked else 0
-        self._small_start = 2 + (KEY_BYTES if masked else 0)
         self._max = message_bytes_max
         self._rest = _NOTHING  # unprocessed bytes: the beginning of a frame, or everything received after a pause
         self._head: _Head | None = None  # header of the large payload that is being received into its own buffer
@@ -110,6 +127,7 @@ class FrameReader:
         self._fragments: bytearray | None = None
         self._fragments_opcode = 0
         self.paused = False
+        self.is_idle = True  # no message is incomplete or waits, and the reader is not paused
 
     # --- where bytes go ----------------------------------------------------------------------------------------------
 
@@ -117,7 +135,7 @@ class FrameReader:
         """Return the buffer for the next bytes. Call ``received`` when they are in it."""
         head = self._head
         if head is None:
-            return self._scratch
+            return self.scratch
         if self._filled == len(self._body):
             # Allocate a new one, because a memoryview of the old one may still exist, and prevents it from growing.
             self._body = self._body + bytes(min(head.size - self._filled, max(self._filled, GROW_BYTES)))
@@ -127,38 +145,46 @@ class FrameReader:
         """Process ``size`` bytes that were written to ``buffer``. Raises FrameError."""
         if (message := self.whole_message(size)) is not None:
             self._take(Opcode.BINARY, message)
-        elif self._head is not None:
+            return
+        self.is_idle = False
+        if self._head is not None:
             self._filled += size
             if self._filled == self._head.size:
                 self._end_large(self._head)
         elif self._rest:
             rest, self._rest = self._rest, _NOTHING
-            self._cut(memoryview(b"".join((rest, self._scratch[:size]))), stays=True)
+            self._cut(memoryview(b"".join((rest, self.scratch[:size]))), stays=True)
         else:
-            self._cut(self._scratch[:size], stays=False)
+            self._cut(self.scratch[:size], stays=False)
+        self._note_if_idle()
+
+    def _note_if_idle(self) -> None:
+        self.is_idle = self._head is None and self._fragments is None and not self._rest and not self.paused
 
     def whole_message(self, size: int) -> Payload | None:
         """Return the message in ``buffer`` if that is exactly one short binary message; ``take`` is then not called.
 
         This is the usual case and the fast path. If it returns None, call ``received``.
         """
-        data, start = self._data, self._small_start
-        if self._head is not None or self._rest or self.paused or size < start or data[0] != _WHOLE_BINARY:
+        if not self.is_idle:
             return None
-        length = data[1] ^ self._mask_bit
-        if length == 126:
-            length = data[2] << 8 | data[3]
-            start += 2
-            if not 126 <= length <= self._max:
-                return None
-        elif length > 126:
-            return None
-        if size != length + start or self._fragments is not None:
-            return None
-        payload = data[start:size]
+        # The number of bytes shows which header such a message would have. Bytes beyond ``size`` are old ones.
         if not self._masked:
-            return bytes(payload)
-        apply_mask(bytes(data[start - KEY_BYTES : start]), payload)
+            if size <= 2 + CONTROL_BYTES_MAX:
+                start, fits = 2, _SHORT.unpack_from(self._data) == (_WHOLE_BINARY, size - 2)
+            else:
+                start, fits = 4, _MEDIUM.unpack_from(self._data) == (_WHOLE_BINARY, 126, size - 4)
+            return self.scratch[start:size].tobytes() if fits and size - start <= self._max else None
+        if size <= 6 + CONTROL_BYTES_MAX:
+            first, second, key = _SHORT_MASKED.unpack_from(self._data)
+            start, fits = 6, size >= 6 and second == _MASKED + size - 6
+        else:
+            first, second, length, key = _MEDIUM_MASKED.unpack_from(self._data)
+            start, fits = 8, second == _MASKED + 126 and length == size - 8 and length <= self._max
+        if first != _WHOLE_BINARY or not fits:
+            return None
+        payload = self._data[start:size]
+        apply_mask(key, payload)
         return payload
 
     def feed(self, data: bytes) -> None:
@@ -179,13 +205,14 @@ class FrameReader:
 
     def pause(self) -> None:
         """Pass on no more messages, except a large one that is incomplete. Received bytes wait."""
-        self.paused = True
+        self.paused, self.is_idle = True, False
 
     def resume(self) -> None:
         """Process the waiting bytes, until none are left or ``take`` pauses again. Raises FrameError."""
         self.paused = False
         rest, self._rest = self._rest, _NOTHING
         self._cut(rest, stays=True)
+        self._note_if_idle()
 
     def _end_large(self, head: _Head) -> None:
         body, self._body, self._head = self._body, bytearray(), None

@@ -12,7 +12,18 @@ from weakref import WeakKeyDictionary
 
 from ottla.log.environment.chance import Chance
 
-from .frames import CONTROL_BYTES_MAX, SCRATCH_BYTES, CloseCode, FrameError, FrameReader, Opcode, Payload, frame_header
+from .frames import (
+    CONTROL_BYTES_MAX,
+    SCRATCH_BYTES,
+    CloseCode,
+    FrameError,
+    FrameReader,
+    Opcode,
+    Payload,
+    frame_header,
+    small_frame,
+    small_masked_frame,
+)
 from .keepalive import Keepalive
 from .masks import Keys, apply_mask
 from .passing_on import Part, write_parts
@@ -28,9 +39,8 @@ WRITE_BUFFER_BYTES = 256 << 10
 """If more bytes than this are unsent, ``drain`` waits."""
 JOIN_BYTES_MAX = 16 << 10
 """Up to this payload size, header and payload are copied into one buffer. Larger payloads are not copied."""
-
-
 REASON_BYTES_MAX = CONTROL_BYTES_MAX - 2
+_BINARY = Opcode.BINARY.value
 
 
 class StreamEnded(ConnectionError):
@@ -90,6 +100,7 @@ class Stream(asyncio.BufferedProtocol):
         self._arrived = asyncio.Event()
         self._writable = asyncio.Event()
         self._writable.set()
+        self.writable = True  # whether ``drain`` would return at once
         self._ended = asyncio.Event()
         self._plain = False  # fast path: messages go to a callback, and neither side is closing the stream
         self._broken = False  # the peer has violated the protocol
@@ -117,11 +128,6 @@ class Stream(asyncio.BufferedProtocol):
         """Whether nothing can be sent any more."""
         return self._farewell_sent or self._farewell_came or self._ended.is_set()
 
-    @property
-    def writable(self) -> bool:
-        """Whether ``drain`` would return at once."""
-        return self._writable.is_set()
-
     async def ended(self) -> None:
         """Wait until the connection is lost or the peer has sent a close frame."""
         await self._ended.wait()
@@ -132,12 +138,16 @@ class Stream(asyncio.BufferedProtocol):
         """Send one binary message, given in parts. This never waits; see ``drain``. Raises StreamEnded."""
         if (not self._plain and self.closed) or self._transport.is_closing():
             raise StreamEnded(self.reason)
-        self._write(Opcode.BINARY, parts)
+        if len(parts) == 1 and type(payload := parts[0]) is bytes and len(payload) <= JOIN_BYTES_MAX:
+            keys = self._keys
+            self._transport.write(small_frame(payload) if keys is None else small_masked_frame(payload, keys.next()))
+        else:
+            self._write(_BINARY, parts)
 
     async def send_bytes(self, *parts: Part) -> None:
         """Send one message, then wait as ``drain`` does."""
         self.send(*parts)
-        if not self._writable.is_set():
+        if not self.writable:
             await self.drain()
 
     async def drain(self) -> None:
@@ -161,10 +171,12 @@ class Stream(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         """Called by the transport when its write buffer is full."""
+        self.writable = False
         self._writable.clear()
 
     def resume_writing(self) -> None:
         """Called by the transport when its write buffer has room again."""
+        self.writable = True
         self._writable.set()
 
     # --- receiving ---------------------------------------------------------------------------------------------------
@@ -220,7 +232,8 @@ class Stream(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Called by the transport for a buffer to receive into."""
-        return self._reader.buffer()
+        reader = self._reader
+        return reader.scratch if reader.is_idle else reader.buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
         """Called by the transport when ``nbytes`` were received into the buffer."""
@@ -264,7 +277,7 @@ class Stream(asyncio.BufferedProtocol):
     def _take(self, opcode: int, payload: Payload) -> None:
         if self._farewell_came or self._broken:
             return
-        if opcode == Opcode.BINARY:
+        if opcode == _BINARY:
             self._take_message(payload)
         elif opcode == Opcode.TEXT:
             raise FrameError(CloseCode.UNSUPPORTED_DATA, "a stream carries binary frames only")
@@ -337,7 +350,7 @@ class Stream(asyncio.BufferedProtocol):
             self._keepalive.stop()
         self._ended.set()
         self._arrived.set()
-        self._writable.set()
+        self.resume_writing()
         if not self._reader.paused or self._broken:
             self._tell_end()
 

@@ -8,8 +8,17 @@ from typing import NamedTuple
 import aiohttp
 
 from ottla.log.environment.chance import Chance
+from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
-from ottla.protocol.frames import MAX_FRAME_BYTES, BadFrame, Buffer, decode_response, frame_parts
+from ottla.protocol.frames import (
+    JOINED_BYTES_MAX,
+    MAX_FRAME_BYTES,
+    BadFrame,
+    Buffer,
+    decode_response,
+    encode_frame,
+    frame_parts,
+)
 from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.wire.deadlines import Deadlines
 from ottla.wire.frames import CloseCode, Payload
@@ -65,7 +74,10 @@ class Connection:
         self._stream = stream
         self._number = 0
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
-        self._room = asyncio.Semaphore(UNANSWERED_MAX)
+        self._loop = asyncio.get_running_loop()
+        self._blocked = 0  # requests that wait for room
+        self._turn = asyncio.Lock()  # keeps their order
+        self._room = asyncio.Event()
         self._lost: ConnectionLost | None = None
         self._deadlines = Deadlines()
         stream.deliver(self._take, self._ended)
@@ -123,13 +135,13 @@ class Connection:
 
         Raises ConnectionLost, also if no response arrives within ``timeout_s``.
         """
-        if self._room.locked() or not self._stream.writable:
+        if self._blocked or len(self._waiting) >= UNANSWERED_MAX or not self._stream.writable:
             try:
                 async with asyncio.timeout(timeout_s):  # sending blocks if the node does not read
                     return await (await self.send(message, batches))
             except TimeoutError:
                 raise self._unanswered(timeout_s) from None
-        number, future = await self._expect()
+        number, future = self._expect()
         deadline = self._deadlines.add(
             timeout_s, lambda: None if future.done() else future.set_exception(self._unanswered(timeout_s))
         )
@@ -139,8 +151,7 @@ class Connection:
             return await future
         finally:
             self._deadlines.discard(deadline)
-            self._waiting.pop(number, None)
-            self._room.release()
+            self._make_room(number)
 
     def _unanswered(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s.")
@@ -150,7 +161,9 @@ class Connection:
 
         The future raises ConnectionLost. Cancel it if the response is no longer needed.
         """
-        number, future = await self._expect()
+        if self._blocked or len(self._waiting) >= UNANSWERED_MAX:
+            await self._wait_for_room()
+        number, future = self._expect()
         future.add_done_callback(lambda done: self._forget(number, done))
         if self._lost is not None:
             return future
@@ -161,15 +174,26 @@ class Connection:
             raise
         return future
 
-    async def _expect(self) -> tuple[int, "asyncio.Future[Answer]"]:
-        """Return the next request's number and response future, once fewer than UNANSWERED_MAX are waiting.
+    async def _wait_for_room(self) -> None:
+        """Wait until earlier requests have been sent, and fewer than UNANSWERED_MAX are unanswered."""
+        self._blocked += 1
+        try:
+            async with self._turn:
+                while len(self._waiting) >= UNANSWERED_MAX:
+                    self._room.clear()
+                    await self._room.wait()
+        finally:
+            self._blocked -= 1
 
-        The caller must release ``_room`` afterwards.
-        """
-        await self._room.acquire()
-        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        self._number += 1
-        number = self._number
+    def _make_room(self, number: int) -> None:
+        del self._waiting[number]
+        if self._blocked:
+            self._room.set()
+
+    def _expect(self) -> tuple[int, "asyncio.Future[Answer]"]:
+        """Return the next request's number and the future of its response. Call ``_make_room`` afterwards."""
+        future: asyncio.Future[Answer] = self._loop.create_future()
+        number = self._number = self._number + 1
         self._waiting[number] = future
         if self._lost is not None:
             future.set_exception(self._lost)
@@ -194,13 +218,15 @@ class Connection:
 
     def _put(self, number: int, message: Request, batches: Sequence[Buffer]) -> None:
         try:
-            self._stream.send(*frame_parts(number, message, batches))
+            if not batches or (len(batches) == 1 and len(batches[0]) <= JOINED_BYTES_MAX):
+                self._stream.send(encode_frame(number, message, batches))
+            else:
+                self._stream.send(*frame_parts(number, message, batches))
         except StreamEnded as error:
             self._lose(str(error))
 
     def _forget(self, number: int, future: "asyncio.Future[Answer]") -> None:
-        self._waiting.pop(number, None)
-        self._room.release()
+        self._make_room(number)
         if not future.cancelled():
             future.exception()  # marks it as retrieved: a cancelled caller will not do so
 
@@ -216,7 +242,7 @@ class Connection:
             return
         future = self._waiting.get(number)
         if future is not None and not future.done():
-            future.set_result(Answer(message, body))
+            future.set_result(new_tuple(Answer, (message, body)))
 
     def _ended(self) -> None:
         closed = self._stream.close_code != CloseCode.ABNORMAL_CLOSURE
