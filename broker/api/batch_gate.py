@@ -58,7 +58,7 @@ class BatchGate:
 
     def is_open(self, replica: Replica) -> bool:
         """Return whether all batches of this partition can be appended at once, as they are."""
-        return replica.log.config.stores_as_sent and (not self._tasks or replica not in self._waiting)
+        return replica.log.stores_as_sent and (not self._tasks or replica not in self._waiting)
 
     def pass_through(self, replica: Replica, batch: memoryview, then: Then) -> None:
         """Check and encode a batch, and call ``then`` with the outcome.

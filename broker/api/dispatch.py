@@ -68,6 +68,7 @@ from .metadata import MetadataApi
 from .new_partitions import NewPartitions
 from .partitions import PartitionsApi
 from .produce import PendingProduce
+from .produce_wait import BegunProduce
 from .producer_ids import ProducerIds
 from .queues.jobs import JobsApi
 from .replicas import answer_of_replicas
@@ -76,6 +77,7 @@ from .security.api import SecurityApi
 from .topics import TopicsApi
 from .transaction_gate import TransactionGate
 from .transactions import TransactionsApi
+from .usual_produce import begin_usual
 
 if TYPE_CHECKING:
     from ..observability.client_metrics import ClientMetrics
@@ -154,8 +156,13 @@ class Api:
         *,
         may_be_forgotten: bool = False,
         by_node: bool = False,
-    ) -> PendingProduce:
+    ) -> BegunProduce:
         """Append all batches that can be appended now, in order. ``batches`` has one for each partition."""
+        if len(batches) == 1:
+            usual = begin_usual(self._manager, self._gate, request, batches[0], may_be_forgotten)
+            if usual is not None:
+                self._metrics.bytes_in += len(batches[0])
+                return usual
         self._metrics.bytes_in += sum(map(len, batches))
         pending = PendingProduce(
             self._manager,
@@ -168,8 +175,8 @@ class Api:
         pending.append(batches)
         return pending
 
-    def when_produced(self, pending: PendingProduce, tell: Callable[[ProduceResponse], None]) -> None:
-        """Call ``tell`` with the response once it is known; see ``PendingProduce.when_done``."""
+    def when_produced(self, pending: BegunProduce, tell: Callable[[ProduceResponse], None]) -> None:
+        """Call ``tell`` with the response once it is known; see ``BegunProduce.when_done``."""
         started_s = self._manager.clock.monotonic()
 
         def done(response: ProduceResponse) -> None:
@@ -178,7 +185,7 @@ class Api:
 
         pending.when_done(done, self._deadlines)
 
-    async def finish_produce(self, pending: PendingProduce) -> ProduceResponse:
+    async def finish_produce(self, pending: BegunProduce) -> ProduceResponse:
         """Wait for the response of a produce request and return it."""
         started_s = self._manager.clock.monotonic()
         try:

@@ -1,6 +1,5 @@
 """The request Produce: the leader appends each batch at once, then waits for the requested acknowledgements."""
 
-import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -22,13 +21,11 @@ from ..group.internal_topic import is_internal
 from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 from .batch_gate import BatchGate
+from .produce_wait import WAIT_S_MAX as WAIT_S_MAX, BegunProduce
 from .transaction_gate import TransactionGate
 
-WAIT_S_MAX = 300.0
-"""Limit of the time that a request can wait for its commit."""
 
-
-class PendingProduce:
+class PendingProduce(BegunProduce):
     """One Produce request. Its results arrive as the partitions commit its batches.
 
     A node may write the audit log (``by_node``). ``may_be_forgotten``: the producer cannot start again if the broker no
@@ -53,7 +50,6 @@ class PendingProduce:
         self._may_be_forgotten = may_be_forgotten
         self._deferred = 0  # batches that the gate has not let through yet
         self._over = False
-        self.has_refused = False  # a batch, in ``append``
         self._results: list[ProduceResult | None] = [None] * len(request.partitions)
         self._waiting: dict[Replica, int] = {}
         self._waiting_for: dict[Replica, ProduceResult] = {}
@@ -97,7 +93,7 @@ class PendingProduce:
 
     @property
     def failed(self) -> bool:
-        """Whether a batch has been refused already."""
+        """See BegunProduce.failed."""
         return any(result is not None and result.error for result in self._results)
 
     def _replica_for(self, target: ProducePartition, named: set[Replica]) -> Replica:
@@ -171,9 +167,7 @@ class PendingProduce:
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Note that the leader changed before the batch was committed. The batch may survive or not."""
         target = self._request.partitions[self._waiting[replica]]
-        self._resolve(
-            replica, self._refusal(target, error, f"{replica.name} has a new leader; the records may be stored or not")
-        )
+        self._resolve(replica, self._deposed(target, replica, error))
 
     def _resolve(self, replica: Replica, result: ProduceResult) -> None:
         self._results[self._waiting.pop(replica)] = result
@@ -183,11 +177,7 @@ class PendingProduce:
     # --- response ----------------------------------------------------------------------------------------------------
 
     def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
-        """Call ``tell``, which must not raise, once all results are known or the request has timed out.
-
-        If they are known already, this call does it. No task is involved: the response is sent in the same call that
-        receives the last acknowledgement.
-        """
+        """See BegunProduce.when_done."""
         self._tell = tell
         if not self._waiting and not self._deferred:
             self._finish()
@@ -195,18 +185,8 @@ class PendingProduce:
         self._deadlines = deadlines
         self._deadline = deadlines.add(min(self._request.timeout_ms / 1000, WAIT_S_MAX), self._give_up)
 
-    async def response(self, deadlines: Deadlines | None = None) -> ProduceResponse:
-        """Wait for the response and return it."""
-        deadlines = Deadlines() if deadlines is None else deadlines
-        answered: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
-        self.when_done(lambda response: None if answered.done() else answered.set_result(response), deadlines)
-        try:
-            return await answered
-        finally:
-            self.forget()
-
     def forget(self) -> None:
-        """Do not report the response any more. The appended records remain."""
+        """See BegunProduce.forget."""
         self._over, self._tell = True, None
         if self._deadlines is not None:
             self._deadlines.discard(self._deadline)
@@ -223,25 +203,9 @@ class PendingProduce:
     def _give_up(self) -> None:
         """Answer after the timeout. Batches that are not committed yet may still be committed later."""
         for replica, index in self._waiting.items():
-            target = self._request.partitions[index]
-            leader = replica.leader
-            too_few = leader is not None and not leader.enough_replicas
-            error = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND if too_few else ErrorCode.REQUEST_TIMED_OUT
-            waited = f"not committed within {self._request.timeout_ms} ms; it may still be committed"
-            self._results[index] = self._refusal(target, error, waited)
+            self._results[index] = self._uncommitted(self._request.partitions[index], replica)
         for index, target in enumerate(self._request.partitions):
             if self._results[index] is None:
                 waited = f"not checked within {self._request.timeout_ms} ms; it may still be stored"
                 self._results[index] = self._refusal(target, ErrorCode.REQUEST_TIMED_OUT, waited)
         self._finish()
-
-    def _refusal(self, target: ProducePartition, error: ErrorCode, message: str) -> ProduceResult:
-        leader, epoch = self._manager.leader_of(target.topic_id, target.partition)
-        return ProduceResult(
-            topic_id=target.topic_id,
-            partition=target.partition,
-            error=error,
-            message=message,
-            leader=leader,
-            leader_epoch=epoch,
-        )

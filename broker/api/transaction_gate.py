@@ -45,7 +45,7 @@ class TransactionGate:
     @staticmethod
     def concerns(batch: memoryview) -> bool:
         """Return whether a batch belongs to a transaction."""
-        return len(batch) > _LOW_ATTRIBUTES and bool(batch[_LOW_ATTRIBUTES] & TRANSACTIONAL_BIT)
+        return len(batch) > _LOW_ATTRIBUTES and batch[_LOW_ATTRIBUTES] & TRANSACTIONAL_BIT != 0
 
     def admit(self, request: ProduceRequest, replica: Replica, batch: memoryview, then: Then) -> None:
         """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it never can."""

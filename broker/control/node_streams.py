@@ -7,7 +7,7 @@ import aiohttp
 import msgspec
 
 from ottla.log.environment.chance import Chance
-from ottla.protocol.frames import BadFrame, Buffer, ResponseFrame, decode_response, frame_parts
+from ottla.protocol.frames import BadFrame, ResponseFrame, decode_response, encode_frame
 from ottla.protocol.records import ReplicaFetchRequest
 from ottla.protocol.short_fetches import SHORT, Position, ShortAnswer, decode_answer, encode_question
 from ottla.raft.controller.controller import SubmitOutcome
@@ -172,15 +172,15 @@ class ReplicaLink:
     def send(self, request: ReplicaFetchRequest) -> None:
         """Send a fetch. Raises LinkLost."""
         self._number += 1
-        self._send(*frame_parts(self._number, request))
+        self._send(encode_frame(self._number, request))
 
     def send_short(self, positions: Sequence[Position]) -> None:
         """Continue to fetch these partitions. Raises LinkLost."""
         self._send(encode_question(positions))
 
-    def _send(self, *parts: Buffer) -> None:
+    def _send(self, message: bytes) -> None:
         try:
-            self._stream.send(*parts)
+            self._stream.send(message)
         except StreamEnded as error:
             raise LinkLost(str(error)) from error
 

@@ -5,6 +5,7 @@ fetch arrives: a follower sends a second one only to get the first response now.
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Sequence
 
@@ -12,7 +13,7 @@ import structlog
 
 from ottla.protocol.frames import BadFrame, decode_request, frame_parts
 from ottla.protocol.records import ReplicaFetchRequest
-from ottla.protocol.short_fetches import SHORT, decode_question
+from ottla.protocol.short_fetches import ONE_ANSWER_HEAD_BYTES, SHORT, decode_question
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.passing_on import Part
@@ -39,7 +40,7 @@ class FollowerStream:
         self._answered = 0
         self._looking = False  # a call of _look is scheduled
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_due_s = 0.0
+        self._timer_due_s = math.inf
         self._over = asyncio.Event()
         self._is_over = False  # the same, for what happens at each record
         self._farewell = CloseCode.OK
@@ -86,12 +87,12 @@ class FollowerStream:
         if self._session.clock.closed:
             self._end(CloseCode.OK)
             return
-        now_s = self._loop.time()
-        self._requests.append(now_s + self._wait_s)
+        due_s = self._loop.time() + self._wait_s
+        self._requests.append(due_s)
         if self._session.ready or len(self._requests) > 1:
             self._answer_what_is_due()
-        else:
-            self._look_again_at(now_s + self._wait_s)
+        elif due_s < self._timer_due_s:
+            self._look_again_at(due_s)
 
     # --- answers -----------------------------------------------------------------------------------------------------
 
@@ -119,27 +120,35 @@ class FollowerStream:
 
     def _answer(self) -> None:
         self._answered += 1
+        usual = self._session.collect_last_batch(self._bytes_max) if self._is_short else None
+        try:
+            if usual is not None:
+                self._metrics.bytes_to_replicas += len(usual) - ONE_ANSWER_HEAD_BYTES
+                self._stream.send(usual)
+            else:
+                self._stream.send(*self._collect())
+        except StreamEnded:
+            self._stop()
+
+    def _collect(self) -> Sequence[Part]:
         answer: Sequence[Part] | None = self._session.collect_short(self._bytes_max) if self._is_short else None
         if answer is None:
             answer = frame_parts(self._answered, *self._session.collect(self._bytes_max))
         self._metrics.bytes_to_replicas += sum(map(len, answer[1:]))
-        try:
-            self._stream.send(*answer)
-        except StreamEnded:
-            self._stop()
+        return answer
 
     def _look_again_at(self, due_s: float) -> None:
         """Set one timer for all waits.
 
         Most fetches are answered long before, and the next one checks the time again.
         """
-        if self._timer is None or due_s < self._timer_due_s:
+        if due_s < self._timer_due_s:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer, self._timer_due_s = self._loop.call_at(due_s, self._expire), due_s
 
     def _expire(self) -> None:
-        self._timer = None
+        self._timer, self._timer_due_s = None, math.inf
         self._look()
 
     # --- the end -----------------------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ import structlog
 
 from ottla.log.errors import LogError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, frame_parts, split_batches
+from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
 from ottla.protocol.records import ACKS_NONE, ErrorResponse, FetchRequest, ProduceRequest, ProduceResponse
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.passing_on import Part
@@ -25,13 +25,13 @@ from ottla.wire.traffic import sent_bytes
 
 from ..api.client_quota import ClientQuota
 from ..api.dispatch import Answer, Api
-from ..api.produce import PendingProduce
+from ..api.produce_wait import BegunProduce
 from ..api.security.checks import Checks
 from ..concurrency.watchdog import Watchdog
 from ..config import Settings
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.audit import acting
-from .inflight import InflightBudget as InflightBudget
+from .inflight import InflightBudget as InflightBudget, StreamBudget
 
 log = structlog.get_logger(__name__)
 
@@ -57,6 +57,15 @@ async def _refusal(why: str) -> Answer:
     return ErrorResponse(ErrorCode.INVALID_REQUEST, why), []
 
 
+def _tell_completed(
+    tell: Callable[[ProduceResponse], None],
+    complete: Callable[[ProduceResponse], ProduceResponse],
+    response: ProduceResponse,
+) -> None:
+    """Report a response together with the partitions that the client may not write to."""
+    tell(complete(response))
+
+
 class DataStream:
     """Serves the stream of one SDK client."""
 
@@ -75,26 +84,25 @@ class DataStream:
         self._checks = checks  # None: the client may do everything
         self._quota = ClientQuota(api, None if checks is None else checks.caller)
         self._late: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
-        self._bytes = InflightBudget(settings.stream_inflight_bytes_max)
-        self._requests = InflightBudget(settings.stream_requests_max)
+        self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
         self._total = total
         self._disk = disk
         self._send_s = settings.stream_send_timeout_ms / 1000
         self._sending = 0
         self._watchdog = Watchdog(self._send_s, self._stuck, lambda: sent_bytes(stream.transport))
         self._answering: set[asyncio.Task[Any]] = set()
-        # with the size of each request, for this stream and in the total
-        self._producing: dict[int, tuple[PendingProduce, int, int]] = {}
-        self._produces = 0
+        # by their number on this stream; with the correlation id, and the size for this stream and in the total
+        self._producing: dict[int, tuple[BegunProduce, int, int, int]] = {}
         self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
         self._waiting: asyncio.Task[None] | None = None  # until there is room; meanwhile the stream is not read
         self._refused: ErrorResponse | None = None  # the last answer
         self._finished = False
         self._over = asyncio.Event()
+        self._is_over = False  # the same, for what happens at each request
 
     async def run(self) -> None:
         """Answer requests until the client disconnects or sends an invalid frame."""
-        self._stream.deliver(self._take, self._over.set)
+        self._stream.deliver(self._take, self._stop)
         try:
             await self._over.wait()
             if self._refused is not None:
@@ -112,6 +120,10 @@ class DataStream:
     def end(self, why: str, error: ErrorCode = ErrorCode.INVALID_REQUEST) -> None:
         """Tell the client why it is not served any more, and close the stream."""
         self._refused = ErrorResponse(error, why, "The node closes this stream. Open another one.")
+        self._stop()
+
+    def _stop(self) -> None:
+        self._is_over = True
         self._over.set()
 
     def finish(self) -> None:
@@ -124,7 +136,7 @@ class DataStream:
         await self._stream.close(CloseCode.GOING_AWAY)
 
     def _take(self, message: Payload) -> None:
-        if self._over.is_set():
+        if self._is_over:
             return
         self.requests += 1
         try:
@@ -134,7 +146,7 @@ class DataStream:
                 self.end(str(error))
                 return
             self._answer_later(error.correlation_id, _refusal(str(error)), len(message))
-        if self._requests.full or self._bytes.full or self._total.full or self._pause_s or not self._disk.has_room:
+        if self._own.full or self._total.full or self._pause_s or not self._disk.has_room:
             self._stream.pause()
             self._waiting = asyncio.create_task(self._go_on())
 
@@ -143,14 +155,13 @@ class DataStream:
         try:
             pause_s, self._pause_s = self._pause_s, 0.0
             await asyncio.sleep(pause_s)
-            await self._requests.wait()
-            await self._bytes.wait()
+            await self._own.wait()
             await self._total.wait()
             with contextlib.suppress(LogError):  # each produce request reports a failed disk
                 await self._disk.wait_for_room()
         except Exception:  # a bug; the client would wait for ever on a stream that is not read
             log.exception("stream.failed")
-            self._over.set()
+            self._stop()
         self._waiting = None
         if not self._finished:
             self._stream.resume()
@@ -158,19 +169,25 @@ class DataStream:
     # --- Produce: the hot path, which needs no task ----------------------------------------------------------------
 
     def _begin_produce(self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int) -> None:
-        batches = split_batches(body, [target.size for target in request.partitions])
-        complete: Callable[[ProduceResponse], ProduceResponse] | None = None
-        mode = "open" if self._checks is None else self._checks.caller.mode
-        if self._checks is not None and mode == "trial":
-            self._checks.try_out(request)
-        if self._checks is not None and mode == "on":
-            request, batches, complete, why = self._checks.permitted(request, batches)
-            if why and request.acks == ACKS_NONE:
-                self.end(why, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)  # nothing else would tell the client
-                return
+        targets, checks = request.partitions, self._checks
+        if len(targets) == 1 and targets[0].size == len(body):
+            batches = [body]
+        else:
+            batches = split_batches(body, [target.size for target in targets])
+        tell: Callable[[ProduceResponse], None] = partial(self._produced, self.requests)
+        if checks is not None and (mode := checks.caller.mode) != "open":
+            if mode == "trial":
+                checks.try_out(request)
+            else:
+                request, batches, complete, why = checks.permitted(request, batches)
+                if why and request.acks == ACKS_NONE:
+                    self.end(why, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)  # nothing else would tell the client
+                    return
+                if complete is not None:
+                    tell = partial(_tell_completed, tell, complete)
         has_quota = self._quota.applies
         started_s = time.thread_time() if has_quota else 0.0
-        if self._checks is not None and self._checks.caller.is_node:
+        if checks is not None and checks.caller.is_node:
             pending = self._api.begin_produce(request, batches, by_node=True)
         else:
             pending = self._api.begin_produce(request, batches)
@@ -178,25 +195,18 @@ class DataStream:
         if request.acks == ACKS_NONE:
             self._pause_s = min(wait_s, UNREAD_S_MAX)
             return
-        self._produces += 1
-        number = self._produces
-        self._producing[number] = pending, size, size
-        self._requests.take(1)
-        self._bytes.take(size)
+        self._producing[self.requests] = pending, correlation_id, size, size
+        self._own.take(size)
         self._total.take(size)
-
-        def tell(response: ProduceResponse) -> None:
-            self._produced(number, correlation_id, response if complete is None else complete(response))
-
-        self._api.when_produced(pending, partial(self._tell_late, wait_s, number, tell) if wait_s else tell)
+        self._api.when_produced(pending, partial(self._tell_late, wait_s, self.requests, tell) if wait_s else tell)
 
     def _tell_late(
         self, wait_s: float, number: int, tell: Callable[[ProduceResponse], None], response: ProduceResponse
     ) -> None:
         """Answer after some time. Meanwhile the request does not count in the total, so that others are not stopped."""
-        pending, size, total = self._producing[number]
+        pending, correlation_id, size, total = self._producing[number]
         self._total.give(total)
-        self._producing[number] = pending, size, 0
+        self._producing[number] = pending, correlation_id, size, 0
 
         def now() -> None:
             self._late.discard(timer)
@@ -205,9 +215,9 @@ class DataStream:
         timer = asyncio.get_running_loop().call_later(wait_s, now)
         self._late.add(timer)
 
-    def _produced(self, number: int, correlation_id: int, response: ProduceResponse) -> None:
-        _, size, total = self._producing.pop(number)
-        if self._is_sent(frame_parts(correlation_id, response)) and not self._stream.writable:
+    def _produced(self, number: int, response: ProduceResponse) -> None:
+        _, correlation_id, size, total = self._producing.pop(number)
+        if self._is_sent((encode_frame(correlation_id, response),)) and not self._stream.writable:
             self._keep(asyncio.create_task(self._drain()), size, total)  # it counts until the client has read it
         else:
             self._give_back(size, total)
@@ -215,41 +225,41 @@ class DataStream:
     def _forget_produces(self) -> None:
         """Drop the pending produce requests, because the client has disconnected."""
         while self._producing:
-            pending, size, total = self._producing.popitem()[1]
+            pending, _, size, total = self._producing.popitem()[1]
             pending.forget()
             self._give_back(size, total)
 
     # --- other requests ----------------------------------------------------------------------------------------------
 
     def _begin(self, frame: RequestFrame, size: int) -> None:
+        correlation_id, request, body = frame
         try:
-            if isinstance(frame.message, ProduceRequest):
-                self._begin_produce(frame.correlation_id, frame.message, frame.body, size)
+            if type(request) is ProduceRequest:
+                self._begin_produce(correlation_id, request, body, size)
                 return
-            if self._checks is not None and not isinstance(frame.message, FetchRequest):
+            if self._checks is not None and not isinstance(request, FetchRequest):
                 acting.set(self._checks.caller)  # for the task that answers
             answer: Awaitable[Answer]
             mode = "open" if self._checks is None else self._checks.caller.mode
             if self._checks is not None and mode == "trial":
-                self._checks.try_out(frame.message)
+                self._checks.try_out(request)
             if self._quota.applies:
-                split_batches(frame.body, ())
+                split_batches(body, ())
                 begin = self._api.begin if self._checks is None or mode != "on" else self._checks.begin
-                answer = self._quota.answer(frame.message, partial(begin, frame.message, frame.body))
+                answer = self._quota.answer(request, partial(begin, request, body))
             elif self._checks is not None and mode == "on":
-                answer = self._checks.begin(frame.message, frame.body)
+                answer = self._checks.begin(request, body)
             else:
-                answer = self._api.begin(frame.message, frame.body, packed=True)
+                answer = self._api.begin(request, body, packed=True)
         except BadFrame as error:
-            raise BadFrame(str(error), frame.correlation_id or None) from error
+            raise BadFrame(str(error), correlation_id or None) from error
         # On its own stream, a fetch counts with all data that it may return. In the total it counts only with the data
         # that it has returned, so that idle consumers do not stop producers.
-        expected = min(frame.message.max_bytes, RESPONSE_BYTES_MAX) if isinstance(frame.message, FetchRequest) else 0
-        self._answer_later(frame.correlation_id, answer, size, expected)
+        expected = min(request.max_bytes, RESPONSE_BYTES_MAX) if isinstance(request, FetchRequest) else 0
+        self._answer_later(correlation_id, answer, size, expected)
 
     def _answer_later(self, correlation_id: int, answer: Awaitable[Answer], size: int, expected: int = 0) -> None:
-        self._requests.take(1)
-        self._bytes.take(size + expected)
+        self._own.take(size + expected)
         self._total.take(size)
         task = asyncio.create_task(self._answer(correlation_id, answer))
         self._keep(task, size + expected, size, answer)
@@ -259,8 +269,7 @@ class DataStream:
         task.add_done_callback(lambda done: self._answered(done, answer, bytes_, total))
 
     def _give_back(self, bytes_: int, total: int) -> None:
-        self._requests.give(1)
-        self._bytes.give(bytes_)
+        self._own.give(bytes_)
         self._total.give(total)
 
     def _answered(self, task: asyncio.Task[Any], answer: Awaitable[Answer] | None, bytes_: int, total: int) -> None:

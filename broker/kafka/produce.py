@@ -17,6 +17,7 @@ from ottla.protocol.records import ACKS_NONE, ProducePartition, ProduceRequest, 
 from ottla.raft.metadata.security.quotas import PRODUCE
 
 from ..api.produce import PendingProduce
+from ..api.produce_wait import BegunProduce
 from .caller import Caller, Hangup, Parts, Postponed
 from .codec.header import Header, response_header
 from .codec.leaders import current_leader, node_endpoints
@@ -96,7 +97,7 @@ def begin_produce(view: BrokerView, caller: Caller, header: Header, frame: memor
     )
     batches = [_records(asked.partitions[index]) for index in wanted]
     pending = view.api.begin_produce(request, batches, may_be_forgotten=True)
-    if pending.has_refused:
+    if pending.has_refused and isinstance(pending, PendingProduce):
         late = [index for index, result in pending.refused() if view.api.new_partitions.may_come(result)]
         if late:
             named = [asked.partitions[index] for index in wanted]
@@ -185,7 +186,7 @@ async def _answer(
     header: Header,
     asked: Decoded,
     refused: dict[int, tuple[ErrorCode, str]],
-    pending: PendingProduce,
+    pending: BegunProduce,
     pause_ms: int,
 ) -> Parts:
     response = await view.api.finish_produce(pending)

@@ -31,6 +31,8 @@ class GroupSync:
 
     def appended(self, replica: Replica) -> None:
         """Sync the replica's log if its topic demands it, now or after ``flush.ms``. Call this after each append."""
+        if not replica.log.may_need_syncs:
+            return
         config = replica.log.config
         limit = config.flush_messages
         if replica.log.counts_once_durable or (limit is not None and _unsynced_records(replica) >= limit):

@@ -86,8 +86,10 @@ class PartitionLeader:
         assert log_end >= self.log_end
         for follower in self.followers.values():
             session = follower.session
-            if follower.log_end == self.log_end and session is not None and not session.closed:
-                follower.caught_up_at_s = max(follower.caught_up_at_s, session.heard_at_s)
+            if session is None or session.closed or follower.log_end != self.log_end:
+                continue
+            if session.heard_at_s > follower.caught_up_at_s:
+                follower.caught_up_at_s = session.heard_at_s
         self.log_end, self.held = log_end, log_end if held is None else held
         return self._advance()
 
@@ -107,14 +109,16 @@ class PartitionLeader:
 
         Returns whether the high watermark rose. Raises KeyError if the broker is not a replica of this partition.
         """
-        follower, now_s = self.followers[replica], session.heard_at_s
-        if offset >= self.log_end:
-            follower.caught_up_at_s = max(follower.caught_up_at_s, now_s)
+        follower, now_s, log_end = self.followers[replica], session.heard_at_s, self.log_end
+        if offset >= log_end:
+            offset = log_end
+            if now_s > follower.caught_up_at_s:
+                follower.caught_up_at_s = now_s
         elif follower.seen_log_end is not None and offset >= follower.seen_log_end:
             # It now has everything that the leader had at the time of the previous fetch.
             follower.caught_up_at_s = max(follower.caught_up_at_s, follower.seen_at_s)
-        follower.seen_log_end, follower.seen_at_s = self.log_end, now_s
-        follower.log_end, follower.session = min(offset, self.log_end), session
+        follower.seen_log_end, follower.seen_at_s = log_end, now_s
+        follower.log_end, follower.session = offset, session
         return self._advance()
 
     def starts_at(self, replica: BrokerId, log_start: Offset) -> bool:

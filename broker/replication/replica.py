@@ -74,6 +74,7 @@ class Replica:
         is_current: Callable[["Replica", LeaderEpoch], bool],
     ) -> None:
         self.name = name
+        self.partition = name.partition
         self.topic_id = topic_id
         self.log = partition_log
         self.leader: PartitionLeader | None = None
@@ -93,11 +94,6 @@ class Replica:
         self._trims: dict[Reader, None] = {}
         self.is_throttled = False  # as a follower that is not in sync yet
         self.traffic = Traffic()  # of the topic on this broker
-
-    @property
-    def partition(self) -> int:
-        """The partition's number."""
-        return self.name.partition
 
     @property
     def high_watermark(self) -> Offset:
@@ -183,8 +179,8 @@ class Replica:
         ``need_all`` is true for acks=all, which needs min.insync.replicas. The others are explained at
         ``PartitionLog.append_as_leader``.
         """
-        leader = self.require_leader()
-        if self.log.config.restore_backup and self.log.config.is_restoring:
+        leader = self.leader or self.require_leader()
+        if self.log.is_restoring:
             raise Refused(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
                 f"{self.name} takes no records until a backup is restored into its topic: see restore.backup",
@@ -205,10 +201,11 @@ class Replica:
             )
         except LogError as error:
             raise Refused(ErrorCode.named(error.code), str(error)) from error
-        if not result.is_duplicate:
+        first, last, _, _, is_duplicate = result
+        if not is_duplicate:
             traffic = self.traffic
             traffic.bytes_in += len(batch)
-            traffic.messages_in += result.last_offset - result.base_offset + 1
+            traffic.messages_in += last - first + 1
             self._note_growth(leader)
         return result
 
@@ -256,7 +253,7 @@ class Replica:
         return end
 
     def _note_growth(self, leader: PartitionLeader) -> None:
-        advanced = leader.appended(self.log.log_end_offset, self._held)
+        advanced = leader.appended(self.log.log_end_offset, self._held if self.log.may_need_syncs else None)
         self._wake(self._log_readers)
         self.on_growth(self)
         if advanced:
@@ -264,7 +261,7 @@ class Replica:
 
     def when_committed(self, required: Offset, waiter: AckWaiter) -> None:
         """Call ``waiter.committed`` when the high watermark reaches ``required``, or now if it has."""
-        if self.high_watermark >= required:
+        if (self.high_watermark if self.leader is None else self.leader.high_watermark) >= required:
             waiter.committed(self)
         else:
             self._acks.add(required, waiter)
@@ -358,14 +355,15 @@ class Replica:
     @failpoint("leader.acknowledge")
     def _committed(self) -> None:
         """Acknowledge everything below the high watermark, if this leader epoch is still valid in the newest image."""
-        leader = self.require_leader()
+        leader = self.leader or self.require_leader()
         if not self._is_current(self, leader.leader_epoch):
             return  # the image is about to depose this leader, and waiting requests fail then
         for waiter in self._acks.release(leader.high_watermark):
             waiter.committed(self)
         for reader in self._log_readers:
             reader.advanced(self)
-        self._wake(self._readers)
+        if self._readers:
+            self._wake(self._readers)
 
     # --- step of the follower ----------------------------------------------------------------------------------------
 
@@ -375,26 +373,30 @@ class Replica:
 
         Raises LogError if the disk or the batches are bad.
         """
-        if step.start_anew_at is not None:
-            log.info("log.started_anew", partition=str(self.name), at=step.start_anew_at, epoch=self.leader_epoch)
-            self.log.truncate_fully_and_start_at(step.start_anew_at)
-            self._high_watermark = step.start_anew_at
-        if step.truncate_to is not None:
-            log.info("log.truncated", partition=str(self.name), to=step.truncate_to, epoch=self.leader_epoch)
-            self.log.truncate_to(step.truncate_to)
-        if step.append:
-            self.log.append_as_follower(batches)
+        start_anew_at, truncate_to, append, committed, log_start, _ = step
+        own = self.log
+        if start_anew_at is not None:
+            log.info("log.started_anew", partition=str(self.name), at=start_anew_at, epoch=self.leader_epoch)
+            own.truncate_fully_and_start_at(start_anew_at)
+            self._high_watermark = start_anew_at
+        if truncate_to is not None:
+            log.info("log.truncated", partition=str(self.name), to=truncate_to, epoch=self.leader_epoch)
+            own.truncate_to(truncate_to)
+        if append:
+            own.append_as_follower(batches)
             self.on_growth(self)
-        before, end = self._high_watermark, self.log.log_end_offset
-        if step.high_watermark is not None:
-            self._high_watermark = min(step.high_watermark, end)
-        self._high_watermark = min(self._high_watermark, end)
-        if step.log_start is not None:
-            self.log.advance_log_start(min(step.log_start, self._high_watermark))
-            if self.log.lasting_log_start < self.log.log_start_offset:
+        before = self._high_watermark
+        if committed is None:
+            committed = before
+        if committed > own.log_end_offset:
+            committed = own.log_end_offset
+        if log_start is not None:
+            if log_start > own.log_start_offset:
+                own.advance_log_start(min(log_start, committed))
+            if own.written_log_start < own.log_start_offset:
                 self.on_deletion(self)
-        self._high_watermark = max(self._high_watermark, self.log.log_start_offset)
-        if self._high_watermark > before:
+        self._high_watermark = committed if committed > own.log_start_offset else own.log_start_offset
+        if self._readers and self._high_watermark > before:
             self._wake(self._readers)  # wakes consumers that read from this follower (KIP-392)
 
     # --- waiting readers ---------------------------------------------------------------------------------------------
@@ -418,7 +420,7 @@ class Replica:
         self._log_readers.pop(reader, None)  # type: ignore[call-overload]
 
     def _wake(self, readers: Iterable[Reader]) -> None:
-        for reader in list(readers):
+        for reader in (*readers,):
             reader.readable(self)
 
 

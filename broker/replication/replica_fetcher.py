@@ -7,12 +7,12 @@ not wait for a long poll.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from dataclasses import dataclass
 
 import structlog
 
 from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
+from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, ResponseFrame, split_batches
 from ottla.protocol.records import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
@@ -156,7 +156,8 @@ class ReplicaFetcher:
             self._lost = None
 
     def _take(self, frame: ResponseFrame | ShortAnswer) -> None:
-        if self._lost is None or self._lost.done() or self._link is None:
+        link = self._link
+        if self._lost is None or self._lost.done() or link is None:
             return
         try:
             self._outstanding -= 1
@@ -168,7 +169,7 @@ class ReplicaFetcher:
             else:
                 raise LinkLost(f"the leader answered {frame.message}")
             if self._outstanding == 0 or (self._outstanding == 1 and self._ask):
-                self._send(self._link)
+                self._send(link)
         except LinkLost as lost:
             self._end(lost)
         except Exception as error:
@@ -215,20 +216,16 @@ class ReplicaFetcher:
     def _continued(self) -> list[Position] | None:
         """Return the positions of the partitions to name, or None if the leader must learn more than these."""
         positions: list[Position] = []
-        followers: list[PartitionFollower] = []
+        continued: list[_Named] = []
         for key in self._ask:
-            replica, named = self._replicas.get(key), self._named.get(key)
-            if replica is None or named is None or key in self._damaged or not replica.is_durable:
+            named = self._named.get(key)
+            if named is None or (self._damaged and key in self._damaged) or not named.is_continued():
                 return None
-            log, follower = replica.log, named.follower
-            if replica.follower is not follower or log.latest_epoch != named.last_epoch:
-                return None
-            if follower.reported_log_start != log.lasting_log_start:
-                return None
-            followers.append(follower)
-            positions.append((named.number, log.log_end_offset))
-        for follower, (_, log_end) in zip(followers, positions, strict=True):
-            follower.note_position(log_end)
+            continued.append(named)
+        for named in continued:
+            log_end = named.replica.log.log_end_offset
+            named.follower.note_position(log_end)
+            positions.append((named.number, log_end))
         return positions
 
     def _send_long(self, link: ReplicaLink) -> None:
@@ -240,7 +237,8 @@ class ReplicaFetcher:
                 assert replica.follower is not None, "unfollow comes before the role ends"
                 question = self._question(key, replica, replica.follower)
                 changed.append(question)
-                self._named[key] = _Named(self._numbers.name(key), replica.follower, question.last_fetched_epoch)
+                number = self._numbers.name(key)
+                self._named[key] = _Named(number, replica, replica.follower, question.last_fetched_epoch)
             elif replica is not None:
                 unsynced.append(key)
         forgotten = [(key.topic_id, key.partition) for key in self._forget]
@@ -282,15 +280,16 @@ class ReplicaFetcher:
 
     def _apply_short(self, answer: ShortAnswer) -> None:
         """Apply an answer in the short form in one step."""
-        for (number, epoch, size, high_watermark, log_start), batches in zip(*answer, strict=True):
+        news, batches = answer
+        for index, (number, epoch, size, high_watermark, log_start) in enumerate(news):
             key = self._numbers.key_of(number)
             replica = None if key is None else self._replicas.get(key)
             if key is None or replica is None or key in self._ask:
                 continue
             follower = replica.follower
             if follower is not None and epoch == follower.leader_epoch:
-                step = FollowerStep(None, None, size > 0, Offset(high_watermark), Offset(log_start))
-                self._take_step(key, replica, follower, step, batches)
+                step = new_tuple(FollowerStep, (None, None, size > 0, high_watermark, log_start, False))
+                self._take_step(key, replica, follower, step, batches[index])
 
     def _apply_one(
         self,
@@ -315,8 +314,9 @@ class ReplicaFetcher:
         step: FollowerStep,
         batches: memoryview,
     ) -> None:
-        if step.append and follower.is_repeated(batches, replica.log.log_end_offset):
-            step = step._replace(append=False)
+        appends = step.append
+        if appends and follower.is_repeated(batches, replica.log.log_end_offset):
+            appends, step = False, step._replace(append=False)
         try:
             replica.apply(step, batches)
         except LogError as error:
@@ -326,10 +326,11 @@ class ReplicaFetcher:
             else:
                 self._later(key)
             return
-        self._damaged.discard(key)
-        if step.wait:
+        if self._damaged:
+            self._damaged.discard(key)
+        if not appends and step.wait:
             self._later(key)
-        elif _moved(step) or follower.reported_log_start != replica.log.lasting_log_start:
+        elif appends or _cuts(step) or follower.reported_log_start != replica.log.lasting_log_start:
             self._go_on(key, replica, len(batches))  # the leader must learn what changed
 
     def _refuse_damaged(self, key: TopicIdPartition, error: LogError) -> None:
@@ -348,7 +349,7 @@ class ReplicaFetcher:
 
         With ``flush=ack`` this waits until the data is synced.
         """
-        if replica.is_durable:
+        if not replica.log.may_need_syncs or replica.is_durable:
             self._ask[key] = None
         else:
             replica.when_durable(replica.log.log_end_offset, _AskOnce(self, key))
@@ -382,16 +383,29 @@ class ReplicaFetcher:
             self._hurry_soon()
 
 
-class _Named(NamedTuple):
+@dataclass(slots=True)
+class _Named:
     """A partition as the leader knows it: its number, the role in which it was named, and the log's last epoch."""
 
     number: int
+    replica: Replica
     follower: PartitionFollower
     last_epoch: LeaderEpoch | None
 
+    def is_continued(self) -> bool:
+        """Return whether the log's end can be acknowledged, and the leader needs to learn nothing else."""
+        replica, follower = self.replica, self.follower
+        log = replica.log
+        return (
+            replica.follower is follower
+            and log.latest_epoch == self.last_epoch
+            and follower.reported_log_start == log.lasting_log_start
+            and (not log.may_need_syncs or replica.is_durable)
+        )
 
-def _moved(step: FollowerStep) -> bool:
-    return step.append or step.truncate_to is not None or step.start_anew_at is not None
+
+def _cuts(step: FollowerStep) -> bool:
+    return step.truncate_to is not None or step.start_anew_at is not None
 
 
 class _AskOnce:

@@ -13,7 +13,7 @@ from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.short_fetches import News, PartitionNumbers, Position, encode_answer
+from ottla.protocol.short_fetches import News, PartitionNumbers, Position, encode_answer, encode_one_answer
 
 from .partition_leader import PartitionLeader, SessionClock
 from .partition_reads import (
@@ -39,9 +39,11 @@ RESPONSE_BYTES_MAX = 4 << 20
 class Entry:
     """One partition of a session, in one leader epoch. ``leader`` is the leader object of this epoch."""
 
-    __slots__ = ("asked", "leader", "replica", "sent", "told_high_watermark", "told_log_start")
+    __slots__ = ("asked", "key", "leader", "number", "replica", "sent", "told_high_watermark", "told_log_start")
 
-    def __init__(self, replica: Replica, leader: PartitionLeader, asked: FetchPartition) -> None:
+    def __init__(self, replica: Replica, leader: PartitionLeader, asked: FetchPartition, number: int = 0) -> None:
+        self.key = TopicIdPartition(asked.topic_id, asked.partition)
+        self.number = number  # in short messages
         self.replica = replica
         self.leader = leader
         self.asked = asked
@@ -58,6 +60,13 @@ class Entry:
     def tell(self) -> None:
         """Note that the response being built contains high watermark and log start offset."""
         self.told_high_watermark, self.told_log_start = self.leader.high_watermark, self.replica.log.log_start_offset
+
+
+def _news_of(entry: Entry, size: int) -> News:
+    """Return high watermark and log start offset for an answer, and note that the follower learns them."""
+    leader = entry.leader
+    entry.tell()
+    return entry.number, leader.leader_epoch, size, leader.high_watermark, entry.replica.log.log_start_offset
 
 
 class ReplicaSession:
@@ -82,9 +91,10 @@ class ReplicaSession:
         self._held_back: dict[TopicIdPartition, None] = {}  # ready, but throttled
         self._let_go: asyncio.TimerHandle | None = None
         self._entries: dict[TopicIdPartition, Entry] = {}
-        self._by_replica: dict[Replica, TopicIdPartition] = {}
+        self._by_replica: dict[Replica, Entry] = {}
+        self._by_number: dict[int, Entry] = {}
         self.ready: dict[TopicIdPartition, None] = {}
-        self._advanced: dict[TopicIdPartition, None] = {}  # those with a new high watermark, which wakes nobody
+        self._advanced: dict[TopicIdPartition, None] = {}  # these may have news without data, which wake nobody
         self._errors: dict[TopicIdPartition, FetchResult] = {}
         self._numbers = PartitionNumbers()
         self._on_ready: Callable[[], None] = lambda: None
@@ -104,7 +114,7 @@ class ReplicaSession:
             entry = self._entries.get(key)
             if entry is not None and self._is_next_question(entry, asked):
                 entry.asked, entry.sent = asked, False
-                self._acknowledge(key, entry, asked)
+                self._acknowledge(entry, Offset(asked.fetch_offset), asked.log_start_offset)
             else:
                 self._name(key, asked)
 
@@ -112,16 +122,16 @@ class ReplicaSession:
         """Apply a question in the short form. The follower has named all its partitions before."""
         self.clock.heard_at_s = self._time.monotonic()
         for number, offset in positions:
-            key = self._numbers.key_of(number)
-            entry = None if key is None else self._entries.get(key)
-            if key is None or entry is None:
+            entry = self._by_number.get(number)
+            if entry is None:
                 continue  # an error is on its way, after which the follower names the partition again
-            entry.asked.fetch_offset = offset
-            if self._is_next_question(entry, entry.asked):
+            asked, replica = entry.asked, entry.replica
+            asked.fetch_offset = offset  # the other fields were checked when the partition was named
+            if replica.leader is entry.leader and is_in_newest_epoch(replica.log, asked):
                 entry.sent = False
-                self._acknowledge(key, entry, entry.asked)
+                self._acknowledge(entry, offset, None)
             else:
-                self._name(key, entry.asked)
+                self._name(entry.key, asked)
 
     @staticmethod
     def _is_next_question(entry: Entry, asked: FetchPartition) -> bool:
@@ -141,7 +151,7 @@ class ReplicaSession:
             return
         try:
             leader = check_epoch(replica, asked.current_leader_epoch)
-            entry = Entry(replica, leader, asked)
+            entry = Entry(replica, leader, asked, self._numbers.name(key))
             diverging = check_position(replica, asked)
             if diverging is not None:
                 self._refuse(key, answer_of(replica, asked, leader, 0, diverging))
@@ -152,9 +162,11 @@ class ReplicaSession:
                 entry.told_log_start = previous.told_log_start
             note_damage(replica, asked)
             asked.damaged = False  # a short question continues this one
-            self._entries[key], self._by_replica[replica] = entry, key
+            if previous is not None and previous.replica is not replica:  # its log was opened anew
+                self._forget(key)
+            self._entries[key] = self._by_replica[replica] = self._by_number[entry.number] = entry
             replica.watch_log(self)
-            self._acknowledge(key, entry, asked)
+            self._acknowledge(entry, Offset(asked.fetch_offset), asked.log_start_offset)
         except Refused as refused:
             self._refuse(key, refusal(replica, asked, refused.error, str(refused)))
         except KeyError:
@@ -162,16 +174,15 @@ class ReplicaSession:
         else:
             self._errors.pop(key, None)
 
-    def _acknowledge(self, key: TopicIdPartition, entry: Entry, asked: FetchPartition) -> None:
-        """Apply a fetch: the follower has everything below its offset. Raises KeyError if it is not a replica."""
-        log_start = None if asked.log_start_offset is None else Offset(asked.log_start_offset)
-        entry.replica.follower_fetched(self.follower, Offset(asked.fetch_offset), self.clock, log_start)
-        if asked.fetch_offset < entry.leader.log_end:
-            self.ready[key] = None
-        else:
-            self.ready.pop(key, None)
-        if not entry.is_told:
-            self._advanced[key] = None  # also the follower of an idle partition must learn it, with the next response
+    def _acknowledge(self, entry: Entry, offset: Offset, log_start: int | None) -> None:
+        """Apply a fetch: the follower has everything below ``offset``. Raises KeyError if it is not a replica."""
+        start = None if log_start is None else Offset(log_start)
+        entry.replica.follower_fetched(self.follower, offset, self.clock, start)
+        if offset < entry.leader.log_end:
+            self.ready[entry.key] = None
+        elif self.ready:
+            self.ready.pop(entry.key, None)
+        self._advanced[entry.key] = None  # also the follower of an idle partition must learn what it was not told
 
     def _refuse(self, key: TopicIdPartition, result: FetchResult) -> None:
         """Drop the partition from the session and send an error. The follower must name the partition again."""
@@ -186,6 +197,7 @@ class ReplicaSession:
         entry = self._entries.pop(key, None)
         if entry is not None:
             self._by_replica.pop(entry.replica, None)
+            del self._by_number[entry.number]
             entry.replica.unwatch(self)
 
     def close(self) -> None:
@@ -200,19 +212,16 @@ class ReplicaSession:
 
     def readable(self, replica: Replica) -> None:
         """Note that the replica's log grew or its role changed, and wake the stream."""
-        key = self._by_replica.get(replica)
-        if key is None:
-            return
-        entry = self._entries[key]
-        if not entry.sent or replica.leader is not entry.leader:
-            self.ready[key] = None
+        entry = self._by_replica.get(replica)
+        if entry is not None and (not entry.sent or replica.leader is not entry.leader):
+            self.ready[entry.key] = None
             self._on_ready()
 
     def advanced(self, replica: Replica) -> None:
         """Note that the replica's high watermark rose."""
-        key = self._by_replica.get(replica)
-        if key is not None:
-            self._advanced[key] = None
+        entry = self._by_replica.get(replica)
+        if entry is not None:
+            self._advanced[entry.key] = None
 
     def when_ready(self, call: Callable[[], None]) -> None:
         """Set the callback for when there is something to send. It must not call ``collect`` itself."""
@@ -238,6 +247,33 @@ class ReplicaSession:
             results.extend(self._news())
         return FetchResponse(tuple(results)), parts
 
+    def collect_last_batch(self, budget: int) -> bytes | None:
+        """Return the next answer in the short form, if the only news is the small last batch of one partition.
+
+        That is the usual answer to a follower that keeps up. In any other case the result is None, and nothing changes.
+        """
+        if len(self.ready) != 1:
+            return None
+        (key,) = self.ready
+        entry = self._entries.get(key)
+        if entry is None or len(self._advanced) > (key in self._advanced):
+            return None
+        replica, leader = entry.replica, entry.leader
+        batch = replica.log.last_batch_from(entry.asked.fetch_offset)  # type: ignore[arg-type]
+        if batch is None or len(batch) > budget or replica.leader is not leader:
+            return None
+        if entry.asked.max_bytes <= 0 or leader.is_throttled(self.follower):
+            return None
+        self.ready.clear()
+        self._advanced.clear()
+        traffic = replica.traffic
+        traffic.reads += 1
+        traffic.bytes_out += len(batch)
+        entry.sent = True
+        entry.told_high_watermark = high_watermark = leader.high_watermark
+        entry.told_log_start = log_start = replica.log.log_start_offset
+        return encode_one_answer(entry.number, leader.leader_epoch, high_watermark, log_start, batch)
+
     def collect_short(self, budget: int) -> list[Content] | None:
         """Return the next answer in the short form: a header, and the batches of each partition.
 
@@ -255,13 +291,13 @@ class ReplicaSession:
             self._advanced.pop(key, None)
             entry.sent = bool(data)
             if data or not entry.is_told:
-                news.append(self._news_of(key, entry, len(data)))
+                news.append(_news_of(entry, len(data)))
                 parts.append(data)
                 budget -= len(data)
         if self.ready and not news:
             return None
         if self._advanced:
-            news.extend(self._news_of(key, entry, 0) for key, entry in self._untold())
+            news.extend(_news_of(entry, 0) for entry in self._untold())
         parts[0] = encode_answer(news)
         return parts
 
@@ -276,13 +312,6 @@ class ReplicaSession:
             self._refuse(key, failed_read(replica, entry.asked, error))
             return None
         return data if len(data) <= budget else None
-
-    def _news_of(self, key: TopicIdPartition, entry: Entry, size: int) -> News:
-        """Return high watermark and log start offset for an answer, and note that the follower learns them."""
-        leader = entry.leader
-        entry.tell()
-        log_start = entry.replica.log.log_start_offset
-        return self._numbers.name(key), leader.leader_epoch, size, leader.high_watermark, log_start
 
     def _read(self, key: TopicIdPartition, budget: int, *, alone: bool) -> tuple[FetchResult | None, Content]:
         error = self._errors.pop(key, None)
@@ -334,16 +363,16 @@ class ReplicaSession:
     def _news(self) -> list[FetchResult]:
         """Return the high watermarks that changed since the follower last got them, without data."""
         news: list[FetchResult] = []
-        for _, entry in self._untold():
+        for entry in self._untold():
             entry.tell()
             news.append(answer_of(entry.replica, entry.asked, entry.leader, 0, None))
         return news
 
-    def _untold(self) -> list[tuple[TopicIdPartition, Entry]]:
+    def _untold(self) -> list[Entry]:
         """Return the partitions with news that the follower does not know. The caller tells them."""
-        found = [(key, entry) for key in self._advanced if (entry := self._entries.get(key)) is not None]
+        found = [entry for key in self._advanced if (entry := self._entries.get(key)) is not None]
         self._advanced.clear()
-        return [(key, entry) for key, entry in found if entry.replica.leader is entry.leader and not entry.is_told]
+        return [entry for entry in found if entry.replica.leader is entry.leader and not entry.is_told]
 
     @staticmethod
     def _unknown(asked: FetchPartition) -> FetchResult:

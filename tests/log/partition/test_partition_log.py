@@ -383,10 +383,10 @@ def test_the_last_batch_does_not_outlive_a_truncation(storage: CrashingStorage) 
     for _ in range(3):
         log.append_as_leader(batch(1), E0)
     log.truncate_to(Offset(2))
-    assert log.segments[-1]._tail is None
+    assert log.segments[-1].tail is None
     assert log.read(Offset(1), 1 << 20, log.log_end_offset)
     log.append_as_follower(batch(1, base_offset=2, epoch=0) + batch(1, value=b"other", base_offset=3, epoch=0))
-    assert log.segments[-1]._tail is None, "one batch of many is not kept, nor are all"
+    assert log.segments[-1].tail is None, "one batch of many is not kept, nor are all"
     assert [found.base_offset for found in batches_in(log.read(Offset(2), 1 << 20, log.log_end_offset))] == [2, 3]
     log.truncate_to(Offset(2))
     log.append_as_leader(batch(1, value=b"new"), E1)
@@ -398,7 +398,7 @@ def test_only_the_segment_that_is_written_keeps_its_last_batch(storage: Crashing
     for _ in range(10):
         log.append_as_leader(batch(1), E0)
     assert log.segment_count > 3
-    assert [segment._tail is not None for segment in log.segments] == [False] * (log.segment_count - 1) + [True]
+    assert [segment.tail is not None for segment in log.segments] == [False] * (log.segment_count - 1) + [True]
 
 
 WEEK_MS = 7 * 24 * 3600 * 1000

@@ -44,9 +44,9 @@ def _to_high_watermark(replica: Replica, state: Any, *, follow: Any = Replica.fo
 
 
 def _fetch_counts_after_append(
-    session: ReplicaSession, key: Any, entry: Any, asked: Any, *, acknowledge: Any = ReplicaSession._acknowledge
+    session: ReplicaSession, entry: Any, offset: Any, log_start: Any, *, acknowledge: Any = ReplicaSession._acknowledge
 ) -> None:
-    acknowledge(session, key, entry, asked)
+    acknowledge(session, entry, offset, log_start)
     entry.replica.follower_fetched(session.follower, entry.leader.log_end, session.clock)
 
 

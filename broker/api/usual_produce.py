@@ -1,0 +1,102 @@
+"""The short path of the usual Produce request: one batch for one partition, with acks=all, and without a transaction.
+
+The replica and its log make the same checks as for any request. This path only saves the bookkeeping for several
+partitions and for gates. It words no refusal: a batch that it cannot append is left to produce.py.
+"""
+
+from collections.abc import Callable
+
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_fields import INTERNAL_TOPICS
+from ottla.protocol.records import ACKS_ALL, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.wire.deadlines import Deadlines
+
+from ..replication.replica import Refused, Replica
+from ..replication.replica_manager import ReplicaManager
+from .batch_gate import BatchGate
+from .produce_wait import WAIT_S_MAX, BegunProduce
+from .transaction_gate import TransactionGate
+
+_NO_ERROR = ErrorCode.NONE
+_WAIT_MS_MAX = WAIT_S_MAX * 1000
+_is_transactional = TransactionGate.concerns
+
+
+def begin_usual(
+    manager: ReplicaManager, gate: BatchGate, request: ProduceRequest, batch: memoryview, may_be_forgotten: bool
+) -> "UsualProduce | None":
+    """Append the batch of a request with one partition. Returns None if it is not usual; then nothing was written."""
+    target = request.partitions[0]
+    replica = manager.replicas.get((target.topic_id, target.partition))  # type: ignore[call-overload]
+    if (
+        replica is None
+        or request.acks != ACKS_ALL
+        or request.timeout_ms > _WAIT_MS_MAX
+        or replica.name.topic in INTERNAL_TOPICS
+        or _is_transactional(batch)
+        or not gate.is_open(replica)
+    ):
+        return None
+    try:
+        first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
+    except Refused:
+        return None
+    replica.traffic.batches += 1
+    result = ProduceResult(target.topic_id, target.partition, _NO_ERROR, first, log_start)
+    result.log_append_time_ms = time_ms
+    return UsualProduce(manager, request, replica, result, last + 1)
+
+
+class UsualProduce(BegunProduce):
+    """A request whose only batch has been appended. It has ``result`` once the high watermark reaches ``end``."""
+
+    def __init__(
+        self, manager: ReplicaManager, request: ProduceRequest, replica: Replica, result: ProduceResult, end: Offset
+    ) -> None:
+        self._manager = manager
+        self._request = request
+        self._result = result
+        self._waits_at: Replica | None = replica
+        self._asked: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
+        replica.when_committed(end, self)
+
+    @property
+    def failed(self) -> bool:
+        """See BegunProduce.failed."""
+        return self._result.error is not _NO_ERROR
+
+    def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
+        """See BegunProduce.when_done."""
+        if self._waits_at is None:
+            tell(ProduceResponse((self._result,)))
+        else:
+            self._asked = tell, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
+
+    def forget(self) -> None:
+        """See BegunProduce.forget."""
+        if self._asked is not None:
+            (_, deadlines, deadline), self._asked = self._asked, None
+            deadlines.discard(deadline)
+        if self._waits_at is not None:
+            self._waits_at.stop_waiting(self)
+
+    def committed(self, replica: Replica) -> None:
+        """Report the result. The replica calls this when the high watermark has passed the batch."""
+        self._waits_at = None
+        if self._asked is not None:
+            (tell, deadlines, deadline), self._asked = self._asked, None
+            deadlines.discard(deadline)
+            tell(ProduceResponse((self._result,)))
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        """Report that the leader changed before the batch was committed. The batch may survive or not."""
+        self._result = self._deposed(self._request.partitions[0], replica, error)
+        self.committed(replica)
+
+    def _give_up(self) -> None:
+        replica = self._waits_at
+        assert replica is not None, "a result ends the deadline"
+        replica.stop_waiting(self)
+        self._result = self._uncommitted(self._request.partitions[0], replica)
+        self.committed(replica)
