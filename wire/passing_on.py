@@ -16,14 +16,19 @@ Part: TypeAlias = bytes | bytearray | memoryview | FilePiece
 
 log = logging.getLogger(__name__)
 
+_ANY_STREAM = (int(socket.AF_INET), int(socket.SOCK_STREAM), 0)
+"""Family, type and protocol for a socket object that only sends. It does not use them."""
+_MORE = int(getattr(socket, "MSG_MORE", 0))  # Linux only
+
 
 def write_parts(transport: asyncio.WriteTransport, parts: Sequence[Part]) -> None:
     """Send ``parts`` in their order. If a file cannot be read, the connection ends at once."""
     if transport.is_closing():  # its descriptor may belong to another connection by now
         return
-    left = [part for part in parts if len(part)]  # from Python 3.12 on, an empty last part never leaves the buffer
+    # From Python 3.12 on, an empty last part never leaves the transport's buffer.
+    left: list[Part] = list(filter(None, parts))
     try:
-        if any(isinstance(part, FilePiece) for part in left):
+        if FilePiece in map(type, left):
             left = _send(left, transport)
         if left:
             transport.writelines([part.read() if isinstance(part, FilePiece) else part for part in left])
@@ -37,15 +42,15 @@ def _send(parts: list[Part], transport: asyncio.WriteTransport) -> list[Part]:
     """Send parts past the transport while the socket has room. Returns what is left. Raises OSError."""
     known = transport.get_extra_info("socket")
     has_tls = transport.get_extra_info("sslcontext") is not None
-    if known is None or known.fileno() < 0 or has_tls or transport.get_write_buffer_size():
+    if known is None or (descriptor := known.fileno()) < 0 or has_tls or transport.get_write_buffer_size():
         return parts
-    sock, number = socket.socket(known.family, known.type, known.proto, fileno=known.fileno()), 0
+    sock, number, last = socket.SocketType(*_ANY_STREAM, descriptor), 0, len(parts) - 1
     try:
         for number, part in enumerate(parts):
             if isinstance(part, FilePiece):
-                part.send(sock.fileno())
+                part.send(descriptor)
                 continue
-            sent = sock.send(part, socket.MSG_MORE if number + 1 < len(parts) else 0)
+            sent = sock.send(part, _MORE if number < last else 0)
             if sent < len(part):
                 return [memoryview(part)[sent:], *parts[number + 1 :]]
         return []

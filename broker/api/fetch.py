@@ -1,6 +1,7 @@
 """The request Fetch of consumers: whole batches that are committed. Waits for data if too little is available."""
 
 import asyncio
+from operator import attrgetter
 
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import Offset, TopicIdPartition
@@ -19,6 +20,7 @@ TURN = 250
 """Number of partitions that are read before other tasks can run."""
 WAIT_S_MAX = 60.0
 """Limit of the time that a fetch can wait for data."""
+_SIZE = attrgetter("size")
 
 
 class _LongPoll:
@@ -66,14 +68,16 @@ async def fetch(manager: ReplicaManager, request: FetchRequest, polls: LongPolls
     The response is sent at once if it has ``min_bytes`` or an error. Otherwise the fetch waits for ``max_wait_ms``, or
     until ``polls`` is ended, and then returns the data available.
     """
+    is_short = len(request.partitions) < TURN  # then no other task runs during a read
+    if is_short and _needs_no_wait(answer := await _read_all(manager, request), request):
+        return answer
     polls = LongPolls() if polls is None else polls
     deadline_s = manager.clock.monotonic() + min(request.max_wait_ms / 1000, WAIT_S_MAX)
     poll = _LongPoll()
-    watched = _watch(manager, request, poll)  # before reading, because other tasks can run meanwhile
+    watched = _watch(manager, request, poll)
     polls.add(poll)
     try:
-        answer = await _read_all(manager, request)
-        if _is_complete(answer, request) or request.max_wait_ms == 0:
+        if not is_short and _needs_no_wait(answer := await _read_all(manager, request), request):
             return answer
         while not polls.ended and (left_s := deadline_s - manager.clock.monotonic()) > 0:
             try:
@@ -94,6 +98,10 @@ async def fetch(manager: ReplicaManager, request: FetchRequest, polls: LongPolls
     return await _read_all(manager, request)
 
 
+def _needs_no_wait(answer: Answer, request: FetchRequest) -> bool:
+    return request.max_wait_ms == 0 or _is_complete(answer, request)
+
+
 def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> list[Replica]:
     keys = (TopicIdPartition(asked.topic_id, asked.partition) for asked in request.partitions)
     watched = [replica for replica in map(manager.find, keys) if replica is not None]
@@ -110,11 +118,11 @@ async def _read_all(manager: ReplicaManager, request: FetchRequest) -> Answer:
         if number % TURN == TURN - 1:
             await asyncio.sleep(0)  # let other tasks run
         result, data = _read_one(manager, asked, budget, request)
-        if len(data) > budget and any(parts):
+        if result.size > budget and any(parts):
             result, data = _read_one(manager, asked, 0, request)  # a larger batch needs a response of its own
         results.append(result)
         parts.append(data)
-        budget -= len(data)
+        budget -= result.size
     return FetchResponse(tuple(results)), parts
 
 
@@ -134,13 +142,11 @@ def _read_one(
             leader_epoch=epoch,
         ), b""
     rack = request.rack
-    if rack and replica.leader is None:
+    if not rack:
+        return read(replica, asked, budget, committed=request.committed)
+    if replica.leader is None:
         return read_as_follower(replica, asked, budget, committed=request.committed)
-    near = (
-        None
-        if replica.leader is None
-        else read_replica(replica.leader, manager.image, Offset(asked.fetch_offset), rack)
-    )
+    near = read_replica(replica.leader, manager.image, Offset(asked.fetch_offset), rack)
     result, data = read(replica, asked, 0 if near is not None else budget, committed=request.committed)
     if near is not None and result.error is ErrorCode.NONE and result.diverging is None:
         result.preferred_read_replica = near
@@ -148,10 +154,11 @@ def _read_one(
 
 
 def _is_complete(answer: Answer, request: FetchRequest) -> bool:
-    response, parts = answer
+    response, _ = answer
     if not request.partitions or not request.min_bytes:
         return True  # Kafka's consumers close their fetch session with such a request
-    if sum(map(len, parts)) >= max(1, min(request.min_bytes, request.max_bytes, RESPONSE_BYTES_MAX)):
+    size = sum(map(_SIZE, response.partitions))
+    if size and (size >= request.min_bytes or size >= request.max_bytes or size >= RESPONSE_BYTES_MAX):
         return True
     return any(
         r.error is not ErrorCode.NONE or r.diverging is not None or r.preferred_read_replica is not None

@@ -6,7 +6,7 @@ partitions and for gates. It words no refusal: a batch that it cannot append is 
 
 from collections.abc import Callable
 
-from ottla.log.model import Offset
+from ottla.log.model import Offset, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import INTERNAL_TOPICS
 from ottla.protocol.records import ACKS_ALL, ProduceRequest, ProduceResponse, ProduceResult
@@ -28,7 +28,7 @@ def begin_usual(
 ) -> "UsualProduce | None":
     """Append the batch of a request with one partition. Returns None if it is not usual; then nothing was written."""
     target = request.partitions[0]
-    replica = manager.replicas.get((target.topic_id, target.partition))  # type: ignore[call-overload]
+    replica = manager.replicas.get(new_tuple(TopicIdPartition, (target.topic_id, target.partition)))
     if (
         replica is None
         or request.acks != ACKS_ALL
@@ -45,7 +45,7 @@ def begin_usual(
     replica.traffic.batches += 1
     result = ProduceResult(target.topic_id, target.partition, _NO_ERROR, first, log_start)
     result.log_append_time_ms = time_ms
-    return UsualProduce(manager, request, replica, result, last + 1)
+    return UsualProduce(manager, request, replica, result, Offset(last + 1))
 
 
 class UsualProduce(BegunProduce):

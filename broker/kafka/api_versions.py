@@ -9,6 +9,7 @@ response   | error: i16 | keys: array of | key: i16 | oldest: i16 | newest: i16 
 import contextlib
 import struct
 from collections.abc import Collection
+from functools import cache
 
 import structlog
 
@@ -82,10 +83,7 @@ def encode_api_versions(
 ) -> bytes:
     """Encode the response's body. ``epoch`` rises with every change of the finalized features."""
     flexible = is_flexible(ApiKey.API_VERSIONS, version)
-    tags = NO_TAGS if flexible else b""
-    served = [key for key in SERVED if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
-    keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in served)
-    pieces = [INT16.pack(error), count(len(served), flexible), *keys]
+    pieces = [INT16.pack(error), _keys(flexible, at_level_2, frozenset(left_out))]
     if version >= 1:
         pieces.append(INT32.pack(0))
     if flexible:
@@ -97,6 +95,15 @@ def encode_api_versions(
         tagged = (uvarint(tag) + uvarint(len(value)) + value for tag, value in enumerate(values))
         pieces += (uvarint(len(values)), *tagged)
     return b"".join(pieces)
+
+
+@cache
+def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
+    """Encode the served requests with their versions. Each new connection asks for them."""
+    tags = NO_TAGS if flexible else b""
+    served = [key for key in SERVED if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
+    keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in served)
+    return count(len(served), flexible) + b"".join(keys)
 
 
 def _features(features: list[tuple[str, int, int]]) -> bytes:

@@ -33,6 +33,7 @@ log = structlog.get_logger(__name__)
 JOINED_BYTES_MAX = 16 << 10
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""
+_PRODUCE = ApiKey.PRODUCE
 BARE_TOKEN = Header(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
 WRONG_DOOR = (
@@ -86,7 +87,7 @@ class _Request:
     def __init__(self, header: Header, frame: memoryview) -> None:
         self.header = header
         self.frame = frame
-        self.is_pipelined = header.key is ApiKey.PRODUCE
+        self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.answer: Awaitable[Parts | None] | None = None
 
@@ -214,11 +215,13 @@ class Connection(asyncio.BufferedProtocol):
     def _receive(self, frame: memoryview) -> None:
         is_bare = self.caller.sasl is not None and self.caller.sasl.has_bare_tokens
         header = BARE_TOKEN if is_bare else read_header(frame)
-        self._queue.append(_Request(header, frame))
+        request = _Request(header, frame)
+        self._queue.append(request)
         self.requests += 1
         self._queued_bytes += len(frame)
         has_room = self._door.taken(len(frame))
-        self._begin_produces()
+        if request.is_pipelined:
+            self._begin_produces()
         if not has_room and self._holding is None:
             self._holding = self._loop.create_task(self._door.room())
             self._holding.add_done_callback(self._has_room)
@@ -251,7 +254,8 @@ class Connection(asyncio.BufferedProtocol):
                 if parts is not None:
                     await self._send(parts)
                 self._answered(self._queue.popleft())
-                self._begin_produces()
+                if self._queue:
+                    self._begin_produces()
                 self._pause_or_resume()
         except LastAnswer as last:
             await self._send(last.parts)

@@ -47,6 +47,7 @@ log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
+_FETCH = ApiKey.FETCH
 SWEEP_S = 1.0
 """Interval of the search for connections whose time limit has passed."""
 TURNED_AWAY_S_MAX = 1.0
@@ -315,7 +316,7 @@ class KafkaDoor:
         try:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
-            if header.key is ApiKey.FETCH:
+            if header.key is _FETCH:
                 # Clients that read slowly leave less room for others: in the end one batch for each response.
                 room = max(1, self._unsent_bytes_max - self._unsent_bytes)
                 return await fetch(self._served.view, caller, header, frame, room, self._run_aside, self._polls)

@@ -4,6 +4,7 @@ from ottla.log.environment.file_piece import Content
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.log_view import LogView
+from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
 
@@ -12,12 +13,14 @@ from .replica import Refused, Replica
 
 Answer = tuple[FetchResult, Content]
 
+_NO_ERROR = ErrorCode.NONE
+
 
 def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
     """Return the leader's state if this broker leads in the reader's leader epoch (KIP-320). Raises Refused."""
     leader = replica.leader
     if epoch is None or epoch == replica.leader_epoch:
-        return replica.require_leader()
+        return leader or replica.require_leader()
     if epoch < replica.leader_epoch:
         raise Refused(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
     if leader is None and replica.known_leader is None:
@@ -43,8 +46,6 @@ def check_position(replica: Replica, asked: FetchPartition) -> DivergingEpoch | 
     reader's offset is outside of this log.
     """
     log = replica.log
-    if is_in_newest_epoch(log, asked):
-        return None
     epoch, offset, end_offset = asked.last_fetched_epoch, asked.fetch_offset, log.log_end_offset
     if epoch is not None and (epoch != log.latest_epoch or offset > end_offset):
         end = log.end_offset_for_epoch(epoch)
@@ -83,7 +84,7 @@ def read(replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: 
     stable = replica.log.last_stable_offset(leader.high_watermark)
     limit = stable if committed else leader.high_watermark
     result, data = read_checked(replica, asked, leader, max_bytes, limit)
-    if result.error is not ErrorCode.NONE:
+    if result.error:
         return result, data
     return with_transactions(replica, asked, (result, data), stable, committed=committed)
 
@@ -99,8 +100,12 @@ def with_transactions(
             found = replica.log.aborted_in(Offset(asked.fetch_offset), data)
         except (LogError, OSError) as error:
             return failed_read(replica, asked, error), b""
-        result.aborted = tuple(AbortedRange(each.producer_id, each.first_offset, each.last_offset) for each in found)
+        result.aborted = tuple(map(_range_of, found))
     return answer
+
+
+def _range_of(aborted: AbortedTransaction) -> AbortedRange:
+    return AbortedRange(aborted.producer_id, aborted.first_offset, aborted.last_offset)
 
 
 def read_checked(
@@ -116,7 +121,7 @@ def read_checked(
 
 def read_data(replica: Replica, asked: FetchPartition, max_bytes: int, limit: Offset) -> Content:
     """Return and count the records below ``limit`` for a checked reader. Raises LogError and OSError."""
-    offset, size = Offset(asked.fetch_offset), min(max_bytes, asked.max_bytes)
+    offset, size = Offset(asked.fetch_offset), asked.max_bytes if asked.max_bytes < max_bytes else max_bytes
     # An offset between high watermark and log end is valid for a consumer, but there is nothing to read yet (KIP-392).
     data = replica.log.pass_on(offset, size, limit) if offset < limit and size > 0 else b""
     replica.traffic.reads += 1
@@ -140,7 +145,7 @@ def answer_of(
     return FetchResult(
         topic_id=asked.topic_id,
         partition=asked.partition,
-        error=ErrorCode.NONE,
+        error=_NO_ERROR,
         high_watermark=leader.high_watermark,
         log_start_offset=replica.log.log_start_offset,
         size=size,

@@ -21,7 +21,16 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.turns import in_turns
 from ottla.log.errors import LogError, StorageFailed, StorageFull
-from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
+from ottla.log.model import (
+    BrokerEpoch,
+    BrokerId,
+    LeaderEpoch,
+    Offset,
+    TopicId,
+    TopicIdPartition,
+    TopicPartition,
+    new_tuple,
+)
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
@@ -116,7 +125,7 @@ class ReplicaManager:
 
     def require(self, topic_id: TopicId, partition: int) -> Replica:
         """Return this broker's replica. Raises Refused with the reason if it has none."""
-        replica = self.replicas.get(TopicIdPartition(topic_id, partition))
+        replica = self.replicas.get(new_tuple(TopicIdPartition, (topic_id, partition)))
         if replica is not None:
             return replica
         topic = self.image.topic_by_id(topic_id)

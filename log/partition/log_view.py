@@ -171,7 +171,7 @@ class LogView:
 
         Raises CorruptLog and OSError.
         """
-        if not data or not self._has_aborted:
+        if not self._has_aborted or not data:
             return []
         return self.aborted_transactions(start, offset_after(content_bytes(data)))
 

@@ -60,6 +60,8 @@ class Transactions:
     def first_unstable(self, high_watermark: Offset) -> Offset | None:
         """Return the first offset of all transactions that are not stable yet; None if there are none."""
         ended = self._ended
+        if not ended and not self._open:
+            return None
         while ended and ended[0].marker_offset < high_watermark:
             ended.popleft()
         oldest_open = next(iter(self._open.values()), None)

@@ -18,6 +18,7 @@ UNWRITTEN_MAX = 512
 """Number of new entries in memory at which they are written."""
 BLOCK_ENTRIES = 256
 """Number of entries that a search reads in its last step."""
+_COLUMNS = (itemgetter(0), itemgetter(1))
 
 
 class EntryFile:
@@ -95,7 +96,7 @@ class EntryFile:
 
         The column must be sorted.
         """
-        slot = bisect_left(self._unwritten, value, key=itemgetter(column))
+        slot = bisect_left(self._unwritten, value, key=_COLUMNS[column])
         if slot:
             return self.written + slot, self._unwritten[slot - 1]
         if self.written:
@@ -132,7 +133,7 @@ class EntryFile:
             else:
                 high = middle
         block = self._read(file, low, high - low)
-        slot = bisect_left(block, value, key=itemgetter(column))
+        slot = bisect_left(block, value, key=_COLUMNS[column])
         return low + slot, block[slot - 1] if slot else None
 
     def _read(self, file: File, start: int, count: int) -> list[Entry]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..environment.storage import Storage
-from ..model import Offset
+from ..model import Offset, new_tuple
 from .entry_file import EntryFile
 
 ENTRY = struct.Struct(">ii")
@@ -83,4 +83,4 @@ class OffsetIndex:
         self.file.flush()
 
     def _named(self, entry: tuple[int, ...] | None) -> IndexedBatch | None:
-        return None if entry is None else IndexedBatch(Offset(self._base_offset + entry[0]), entry[1])
+        return None if entry is None else new_tuple(IndexedBatch, (self._base_offset + entry[0], entry[1]))

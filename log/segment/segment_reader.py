@@ -103,9 +103,10 @@ class SegmentReader:
             return 0, 0
         if end - start > max_bytes:
             after = self.index.batch_not_above(start + max_bytes)
-            if after is None or after.position <= start or self._indexed_position(after) is None:
+            if after is None or after.position <= start or (first := self._indexed_start(after)) is None:
                 return 0, 0
             end = after.position
+            self._remember_start(first, end)  # the reader's next offset
         return start, end - start
 
     def scan(self, position: int = 0, *, content: bool = False) -> Iterator[ScannedBatch]:
@@ -164,8 +165,17 @@ class SegmentReader:
         """Return the position of an index entry; 0 without an entry, and None if the batch there does not match it."""
         if entry is None:
             return 0
-        batch = self._header_at(entry.position) if 0 <= entry.position < self.size_bytes else None
-        return entry.position if batch is not None and batch.last_offset == entry.last_offset else None
+        return None if self._indexed_start(entry) is None else entry.position
+
+    def _indexed_start(self, entry: IndexedBatch) -> Offset | None:
+        """Return the first offset of an index entry's batch; None if the batch there does not match the entry."""
+        last_offset, position = entry
+        header = self._file.read(position, HEADER_SIZE) if 0 <= position < self.size_bytes else b""
+        if len(header) < HEADER_SIZE:
+            return None
+        base_offset, length, last_delta = EXTENT.unpack_from(header)
+        is_sound = length + PREFIX_SIZE >= HEADER_SIZE and last_delta >= 0
+        return base_offset if is_sound and base_offset + last_delta == last_offset else None
 
     def _header_at(self, position: int) -> RecordBatch | None:
         try:

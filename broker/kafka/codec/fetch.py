@@ -9,6 +9,7 @@
 Fetch sessions (KIP-227) are not supported: every response has session id 0, and clients name all partitions each time.
 """
 
+import struct
 from collections.abc import Sequence
 from functools import partial
 
@@ -23,7 +24,7 @@ from ottla.raft.metadata.security.quotas import CONSUME
 from ...api.fetch import LongPolls
 from ..caller import Caller, Parts
 from ..throttling import charge
-from ..versions import ApiKey, is_flexible
+from ..versions import SERVED, ApiKey
 from ..view import BrokerView
 from .aside import LARGE_REQUEST_BYTES, RunAside
 from .fetch_request import TOPIC_IDS_SINCE, Asked, decode_fetch, topic_name
@@ -33,6 +34,11 @@ from .wire import INT16, INT32, INT64, NO_TAGS, count, size, uvarint
 
 _FETCH_SESSION_ID_NOT_FOUND = 70
 _NULL_ARRAY = {False: INT32.pack(-1), True: b"\x00"}
+_EMPTY_ARRAY = {False: INT32.pack(0), True: b"\x01"}
+_FLEXIBLE_SINCE = SERVED[ApiKey.FETCH].flexible
+_THROTTLE_AND_NO_SESSION = struct.Struct(">i6x")
+_OFFSETS = struct.Struct(">ihqq")
+_OFFSETS_AND_LOG_START = struct.Struct(">ihqqq")
 
 
 async def fetch(
@@ -45,25 +51,27 @@ async def fetch(
     polls: LongPolls,
 ) -> Parts:
     """Answer a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
-    read = partial(decode_fetch, frame, header.body_at, header.version, view.image.topics, bytes_max)
+    key, version, correlation_id, _, body_at, _ = header
+    read = partial(decode_fetch, frame, body_at, version, view.image.topics, bytes_max)
     is_large = len(frame) > LARGE_REQUEST_BYTES
     asked = await run_aside(read) if is_large else read()
     if asked.session_id:
         return _refusal(header, _FETCH_SESSION_ID_NOT_FOUND)
-    head = response_header(header.key, header.version, header.correlation_id)
+    head = response_header(key, version, correlation_id)
     if view.api.meter.is_set and (pause_ms := charge(view, caller, CONSUME, 0)):
-        return encode_fetch(head, header.version, (), FetchResponse(()), (), NO_TAGS, pause_ms)
-    refused = _refused(view, caller, header.version, asked) if caller.is_judged else frozenset()
-    if caller.is_checked:
-        response, parts = await _fetch_permitted(view, caller, header.version, asked, refused, polls)
+        return encode_fetch(head, version, (), FetchResponse(()), (), NO_TAGS, pause_ms)
+    refused = _refused(view, caller, version, asked) if caller.is_judged else None
+    if refused is not None and caller.is_checked:
+        response, parts = await _fetch_permitted(view, caller, version, asked, refused, polls)
     else:
         response, parts = await view.api.fetch(asked.request, polls)
-    if any(each.diverging is not None for each in response.partitions):
+    end_tags = NO_TAGS
+    if [each for each in response.partitions if each.error or each.diverging is not None]:
         response = FetchResponse(tuple(map(_without_unknown_epoch, response.partitions)))
-    leaders = (each.leader for each in response.partitions if each.leader is not None and each.error)
-    end_tags = node_endpoints(view, caller, leaders) if header.version >= 16 else NO_TAGS
+        leaders = (each.leader for each in response.partitions if each.leader is not None and each.error)
+        end_tags = node_endpoints(view, caller, leaders) if version >= 16 else NO_TAGS
     pause_ms = charge(view, caller, CONSUME, sum(map(len, parts))) if view.api.meter.is_set else 0
-    write = partial(encode_fetch, head, header.version, asked.labels, response, parts, end_tags, pause_ms)
+    write = partial(encode_fetch, head, version, asked.labels, response, parts, end_tags, pause_ms)
     return await run_aside(write) if is_large else write()
 
 
@@ -119,24 +127,24 @@ def encode_fetch(
     throttle_ms: int = 0,
 ) -> Parts:
     """Return the whole response. ``labels`` has each partition's encoded topic, and ``parts`` has its records."""
-    flexible = is_flexible(ApiKey.FETCH, version)
+    flexible = version >= _FLEXIBLE_SINCE
     topics: dict[bytes, list[int]] = {}
     for index, label in enumerate(labels):
         topics.setdefault(label, []).append(index)
     pieces: list[Content] = []
-    text = bytearray(head + INT32.pack(throttle_ms))
-    if version >= 7:
-        text += INT16.pack(0) + INT32.pack(0)
+    text = bytearray(head + (_THROTTLE_AND_NO_SESSION if version >= 7 else INT32).pack(throttle_ms))
     text += count(len(topics), flexible)
     for label, indices in topics.items():
         text += label + count(len(indices), flexible)
         for index in indices:
-            text += _before_records(response.partitions[index], version, flexible, len(parts[index]))
-            if parts[index]:
-                pieces += (bytes(text), parts[index])
+            result, records = response.partitions[index], parts[index]
+            length = len(records)
+            text += _before_records(result, version, flexible, length)
+            if length:
+                pieces += (bytes(text), records)
                 text = bytearray()
             if flexible:
-                text += _tags(response.partitions[index])
+                text += _tags(result) if result.error or result.diverging is not None else NO_TAGS
         if flexible:
             text += NO_TAGS
     if flexible:
@@ -146,17 +154,21 @@ def encode_fetch(
 
 
 def _before_records(result: FetchResult, version: int, flexible: bool, length: int) -> bytes:
-    error = _named(result.error, version)
-    high_watermark = INT64.pack(-1 if result.high_watermark is None else result.high_watermark)
-    stable = high_watermark if result.last_stable_offset is None else INT64.pack(result.last_stable_offset)
-    pieces = [INT32.pack(result.partition), INT16.pack(error), high_watermark, stable]
+    error = result.error and _named(result.error, version)
+    high_watermark = -1 if result.high_watermark is None else result.high_watermark
+    stable = high_watermark if result.last_stable_offset is None else result.last_stable_offset
     if version >= 5:
-        pieces.append(INT64.pack(-1 if result.log_start_offset is None else result.log_start_offset))
-    pieces.append(_NULL_ARRAY[flexible] if result.aborted is None else _aborted(result.aborted, flexible))
+        log_start = -1 if result.log_start_offset is None else result.log_start_offset
+        text = _OFFSETS_AND_LOG_START.pack(result.partition, error, high_watermark, stable, log_start)
+    else:
+        text = _OFFSETS.pack(result.partition, error, high_watermark, stable)
+    if result.aborted:
+        text += _aborted(result.aborted, flexible)
+    else:
+        text += (_NULL_ARRAY if result.aborted is None else _EMPTY_ARRAY)[flexible]
     if version >= 11:
-        pieces.append(INT32.pack(-1 if result.preferred_read_replica is None else result.preferred_read_replica))
-    pieces.append(size(length, flexible))
-    return b"".join(pieces)
+        text += INT32.pack(-1 if result.preferred_read_replica is None else result.preferred_read_replica)
+    return text + size(length, flexible)
 
 
 def _aborted(transactions: Sequence[AbortedRange], flexible: bool) -> bytes:
@@ -183,7 +195,7 @@ def _tags(result: FetchResult) -> bytes:
 
 
 def _refusal(header: Header, error: int) -> Parts:
-    flexible = is_flexible(ApiKey.FETCH, header.version)
+    flexible = header.version >= _FLEXIBLE_SINCE
     head = response_header(header.key, header.version, header.correlation_id)
     body = INT32.pack(0) + INT16.pack(error) + INT32.pack(0) + count(0, flexible)
     return (head, body + (NO_TAGS if flexible else b""))

@@ -10,21 +10,23 @@ request   | replica id: i32 (to 14) | max wait ms: i32 | min bytes: i32 | max by
 
 import struct
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from ottla.log.model import LeaderEpoch, TopicId
+from ottla.log.model import TopicId, new_tuple
 from ottla.protocol.records import FetchPartition, FetchRequest
 from ottla.raft.metadata.image import MetadataImage, Topic
 
 from ..produce import NO_TOPIC
-from ..versions import ApiKey, is_flexible
+from ..versions import SERVED, ApiKey
 from .schema_reader import BoundedCursor
 from .wire import NO_TOPIC_ID, Cursor, string, topic_id_of
 
 TOPIC_IDS_SINCE = 13
 INT32_MAX = 2**31 - 1
 READ_COMMITTED = 1
+_FLEXIBLE_SINCE = SERVED[ApiKey.FETCH].flexible
 _LIMITS = struct.Struct(">iiib")
+_LIMITS_AND_SESSION = struct.Struct(">iiibi4x")
 
 
 class Asked(NamedTuple):
@@ -45,14 +47,12 @@ def decode_fetch(
 
     ``bytes_max`` limits the size of the response. A topic with an unknown name gets an id that no topic has.
     """
-    flexible = is_flexible(ApiKey.FETCH, version)
+    flexible = version >= _FLEXIBLE_SINCE
     cursor = BoundedCursor(frame, position)
     if version <= 14:
         cursor.int32()  # the replica id: followers do not use this protocol
-    max_wait_ms, min_bytes, max_bytes, isolation = _LIMITS.unpack(cursor.raw(_LIMITS.size))
-    session_id = 0
-    if version >= 7:
-        session_id, _ = cursor.int32(), cursor.int32()
+    limits = cursor.fields(_LIMITS_AND_SESSION) if version >= 7 else (*cursor.fields(_LIMITS), 0)
+    max_wait_ms, min_bytes, max_bytes, isolation, session_id = limits
     partitions: list[FetchPartition] = []
     labels: list[bytes] = []
     for _ in range(cursor.counted(flexible) or 0):
@@ -63,14 +63,14 @@ def decode_fetch(
             labels.append(label)
         cursor.tags(flexible)
     request = FetchRequest(
-        max_wait_ms=max(0, max_wait_ms),
-        min_bytes=max(0, min_bytes),
+        max_wait_ms=max_wait_ms if max_wait_ms > 0 else 0,
+        min_bytes=min_bytes if min_bytes > 0 else 0,
         max_bytes=max(0, min(max_bytes, bytes_max)),
         partitions=tuple(partitions),
         rack=_rack(cursor, version, flexible),
         committed=isolation == READ_COMMITTED,
     )
-    return Asked(session_id, request, labels)
+    return new_tuple(Asked, (session_id, request, labels))
 
 
 def _topic(cursor: BoundedCursor, version: int, flexible: bool, topics: Mapping[str, Topic]) -> tuple[TopicId, bytes]:
@@ -85,7 +85,7 @@ def _topic(cursor: BoundedCursor, version: int, flexible: bool, topics: Mapping[
 def topic_name(image: MetadataImage, label: bytes, version: int) -> str | None:
     """Return the name of a requested topic, which need not exist, or None if no topic has the id."""
     if version < TOPIC_IDS_SINCE:
-        return Cursor(memoryview(label)).string(is_flexible(ApiKey.FETCH, version)) or ""
+        return Cursor(memoryview(label)).string(version >= _FLEXIBLE_SINCE) or ""
     topic = None if label == NO_TOPIC_ID else image.topic_by_id(topic_id_of(label))
     return None if topic is None else topic.name
 
@@ -99,26 +99,23 @@ _LAYOUTS = {
 
 
 def _partition(cursor: BoundedCursor, version: int, topic_id: TopicId) -> FetchPartition:
-    current = last = -1
+    current: Any = -1
+    last: Any = -1
     if version >= 12:
-        layout = _LAYOUTS[12]
-        index, current, offset, last, _, max_bytes = layout.unpack(cursor.raw(layout.size))
+        index, current, offset, last, _, max_bytes = cursor.fields(_LAYOUTS[12])
     elif version >= 9:
-        layout = _LAYOUTS[9]
-        index, current, offset, _, max_bytes = layout.unpack(cursor.raw(layout.size))
+        index, current, offset, _, max_bytes = cursor.fields(_LAYOUTS[9])
     elif version >= 5:
-        layout = _LAYOUTS[5]
-        index, offset, _, max_bytes = layout.unpack(cursor.raw(layout.size))
+        index, offset, _, max_bytes = cursor.fields(_LAYOUTS[5])
     else:
-        layout = _LAYOUTS[4]
-        index, offset, max_bytes = layout.unpack(cursor.raw(layout.size))
+        index, offset, max_bytes = cursor.fields(_LAYOUTS[4])
     return FetchPartition(
-        topic_id=topic_id,
-        partition=index,
-        fetch_offset=offset,
-        current_leader_epoch=None if current < 0 else LeaderEpoch(current),
-        last_fetched_epoch=None if last < 0 else LeaderEpoch(last),
-        max_bytes=max(0, max_bytes),
+        topic_id,
+        index,
+        offset,
+        None if current < 0 else current,
+        None if last < 0 else last,
+        max_bytes if max_bytes > 0 else 0,
     )
 
 

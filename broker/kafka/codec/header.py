@@ -4,13 +4,19 @@ request   | api key: i16 | api version: i16 | correlation id: i32 | client id: s
 response  | correlation id: i32 | tags where flexible, but never before ApiVersions (KIP-511) |
 """
 
+import struct
 from typing import NamedTuple
+
+from ottla.log.model import new_tuple
 
 from ..versions import SERVED, ApiKey, advertised, is_flexible
 from .wire import INT32, NO_TAGS, Cursor, Malformed
 
 CLIENT_ID_MAX = 255
 """Limit of the characters of a client id that are kept."""
+_NUMBERS = struct.Struct(">hhi")
+_KEYS = {key.value: key for key in SERVED}
+_API_VERSIONS = ApiKey.API_VERSIONS
 
 
 class Header(NamedTuple):
@@ -34,22 +40,22 @@ def read_header(frame: memoryview) -> Header:
     is accepted in every advertised version, and refuses the unsupported ones itself.
     """
     cursor = Cursor(frame)
-    number, version, correlation_id = cursor.int16(), cursor.int16(), cursor.int32()
-    if number not in SERVED:
+    number, version, correlation_id = cursor.fields(_NUMBERS)
+    key = _KEYS.get(number)
+    if key is None:
         raise Malformed(f"requests with api key {number} are not supported")
-    key = ApiKey(number)
-    oldest, newest, _ = SERVED[key]
+    oldest, newest, flexible_since = SERVED[key]
     if not oldest <= version <= newest:
-        if key is ApiKey.API_VERSIONS:
+        if key is _API_VERSIONS:
             return Header(key, version, correlation_id, "", len(frame), served=False)
         if not advertised(key)[0] <= version <= newest:
             raise Malformed(f"{key.name} is supported in versions {oldest} to {newest}, not in {version}")
-    client_id = cursor.string(flexible=False)  # not compact in any version, so that every broker can read it
-    cursor.tags(is_flexible(key, version))
-    return Header(key, version, correlation_id, (client_id or "")[:CLIENT_ID_MAX], cursor.position)
+    client_id = cursor.string(False) or ""  # not compact in any version, so that every broker can read it
+    cursor.tags(version >= flexible_since)
+    return new_tuple(Header, (key, version, correlation_id, client_id[:CLIENT_ID_MAX], cursor.position, True))
 
 
 def response_header(key: ApiKey, version: int, correlation_id: int) -> bytes:
     """Return the encoded header of a response."""
-    tagged = key is not ApiKey.API_VERSIONS and is_flexible(key, version)
+    tagged = key is not _API_VERSIONS and is_flexible(key, version)
     return INT32.pack(correlation_id) + (NO_TAGS if tagged else b"")

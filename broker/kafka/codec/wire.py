@@ -8,12 +8,15 @@ tags     uvarint count, then each: uvarint tag, uvarint size, bytes; at the end 
 
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from functools import lru_cache
+from typing import Any
 
 from ottla.log.model import TopicId
 
 INT16, INT32, INT64 = struct.Struct(">h"), struct.Struct(">i"), struct.Struct(">q")
 NO_TAGS = b"\x00"
 _VARINT_BYTES_MAX = 5
+_ONE_BYTE = tuple(bytes((value,)) for value in range(0x80))
 
 
 class Malformed(ValueError):
@@ -29,15 +32,28 @@ class Cursor:
 
     def __init__(self, data: memoryview, position: int = 0) -> None:
         self._data = data
+        self._size = len(data)
         self.position = position
 
     def _take(self, size: int) -> int:
         start = self.position
         end = start + size
-        if size < 0 or end > len(self._data):
-            raise Malformed(f"{size} bytes at {start} do not fit a request of {len(self._data)}")
+        if size < 0 or end > self._size:
+            raise self._too_short(size)
         self.position = end
         return start
+
+    def _too_short(self, size: int) -> Malformed:
+        return Malformed(f"{size} bytes at {self.position} do not fit a request of {self._size}")
+
+    def fields(self, layout: struct.Struct) -> tuple[Any, ...]:
+        """Read several fields of fixed size."""
+        try:
+            values = layout.unpack_from(self._data, self.position)
+        except struct.error:
+            raise self._too_short(layout.size) from None
+        self.position += layout.size
+        return values
 
     def int16(self) -> int:
         """Read an i16."""
@@ -51,6 +67,10 @@ class Cursor:
 
     def uvarint(self) -> int:
         """Read an unsigned varint of at most 32 bits."""
+        at = self.position
+        if at < self._size and (value := self._data[at]) < 0x80:
+            self.position = at + 1
+            return value
         value = 0
         for shift in range(0, 7 * _VARINT_BYTES_MAX, 7):
             byte = self._data[self._take(1)]
@@ -81,8 +101,8 @@ class Cursor:
 
     def tags(self, flexible: bool) -> None:
         """Skip tagged fields: no hand-written codec needs them."""
-        if flexible:
-            for _ in range(self.uvarint()):
+        if flexible and (tags := self.uvarint()):
+            for _ in range(tags):
                 self.uvarint()
                 self._take(self.uvarint())
 
@@ -90,7 +110,7 @@ class Cursor:
 def uvarint(value: int) -> bytes:
     """Encode a non-negative number as a varint."""
     if value < 0x80:
-        return bytes((value,))
+        return _ONE_BYTE[value]
     encoded = bytearray()
     while value >= 0x80:
         encoded.append(value & 0x7F | 0x80)
@@ -137,6 +157,7 @@ def topic_id_bytes(topic_id: TopicId) -> bytes:
     return urlsafe_b64decode(topic_id + "==")
 
 
+@lru_cache(1024)
 def topic_id_of(raw: bytes) -> TopicId:
     """Return the topic id with these 16 bytes."""
     return TopicId(urlsafe_b64encode(raw).decode().rstrip("="))
