@@ -22,6 +22,8 @@ log = structlog.get_logger(__name__)
 
 CHECK_INTERVAL_S = 0.1
 """How often the ISR of each led partition is checked, if they are few."""
+CHECKS_IN_LAG = 10
+"""While all replicas are in sync, none can join. Then this many checks within the longest lag are enough."""
 CHECKED_AT_ONCE = 1_000
 """Number of partitions that are checked in each interval. Thousands at once would block the node."""
 IDLE_S = 1.0
@@ -51,31 +53,35 @@ class IsrKeeper:
         """Check the led partitions until cancelled."""
         try:
             while True:
-                led = self._manager.led
-                if not led:
-                    await self._until_roles_change()
+                self._wake.clear()
+                led, is_whole = self._manager.led, True
                 for start in range(0, len(led), CHECKED_AT_ONCE):
-                    self._check(led[start : start + CHECKED_AT_ONCE])
-                    await asyncio.sleep(CHECK_INTERVAL_S)
+                    if start:
+                        await asyncio.sleep(CHECK_INTERVAL_S)
+                    is_whole &= self._check(led[start : start + CHECKED_AT_ONCE])
+                rest_s = min(self._manager.lag_s_max / CHECKS_IN_LAG, IDLE_S) if led else IDLE_S
+                if not is_whole or rest_s <= CHECK_INTERVAL_S or (await self._roles_change_within(rest_s) and led):
+                    await asyncio.sleep(CHECK_INTERVAL_S)  # images may come far more often
         finally:
             self._asking.cancel()
 
     def roles_changed(self) -> None:
-        """Wake ``run``, because a new image may have made this broker a leader."""
+        """Wake ``run``, because a new image may have made this broker a leader, or changed an ISR."""
         self._wake.set()
 
-    async def _until_roles_change(self) -> None:
-        self._wake.clear()
+    async def _roles_change_within(self, wait_s: float) -> bool:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(IDLE_S):
+            async with asyncio.timeout(wait_s):
                 await self._wake.wait()
+        return self._wake.is_set()
 
     def check(self) -> None:
         """Send an AlterPartition for each led partition whose ISR should change. Does not wait for the outcomes."""
         self._check(self._manager.led)
 
-    def _check(self, replicas: Iterable[Replica]) -> None:
-        now_s = self._clock.monotonic()
+    def _check(self, replicas: Iterable[Replica]) -> bool:
+        """Check these partitions. Returns whether the ISR of each has all replicas, and is not about to change."""
+        now_s, is_whole = self._clock.monotonic(), True
         for replica in replicas:
             leader = replica.leader
             if leader is None:
@@ -86,6 +92,9 @@ class IsrKeeper:
                 command = self._command(replica, leader, members)
                 leader.isr.ask(members)
                 self._asking.begin(self._ask(replica, leader, command), f"isr-{replica.name}")
+            if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):
+                is_whole = False
+        return is_whole
 
     def _command(self, replica: Replica, leader: PartitionLeader, members: frozenset[BrokerId]) -> AlterPartition:
         return AlterPartition(

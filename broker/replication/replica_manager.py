@@ -110,7 +110,7 @@ class ReplicaManager:
         self.run_blocking = run_blocking
         self._configs: dict[frozenset[tuple[str, str]], LogConfig] = {}  # by the settings of a topic
         self._configs_under: object = None  # the settings of brokers from which they also follow
-        self._lag_s_max = lag_s_max
+        self.lag_s_max = lag_s_max
         self.on_bug: OnBug = lambda error: None
         self._tasks = BackgroundTasks(lambda error: self.on_bug(error))
         self._opener = LogOpener(run_blocking, self._tasks)
@@ -332,7 +332,7 @@ class ReplicaManager:
         self._unfollow(replica)
         if state.leader == self.local:
             now_s = self.clock.monotonic()
-            replica.lead(self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self._lag_s_max)
+            replica.lead(self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self.lag_s_max)
             self._new_leaderships.append((replica.name, state))
             return
         replica.follow(state)
