@@ -85,6 +85,12 @@ def test_what_was_discarded_does_not_pile_up() -> None:
         for _ in range(10_000):
             deadlines.discard(deadlines.add(20, lambda: None))
         assert len(deadlines) == len(kept)
+        assert len(deadlines._recent) == len(kept)
+        late = [deadlines.add(1_000, lambda: None) for _ in range(10_000)]
+        await asyncio.sleep(25)  # the timer has fired, and all are in the heap
+        for number in late:
+            deadlines.discard(number)
+        assert len(deadlines) == len(kept)
         assert len(deadlines._heap) <= 2 * len(kept) + SLACK
 
     on_virtual_time(run())

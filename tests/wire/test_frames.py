@@ -16,6 +16,8 @@ from ottla.wire.frames import (
     FrameReader,
     Opcode,
     frame_header,
+    small_frame,
+    small_masked_frame,
 )
 
 MAX = 1 << 20
@@ -146,6 +148,19 @@ def test_what_looks_like_a_whole_message_in_the_middle_of_one_is_a_part_of_it(ma
     inbox.reader.feed(inner + whole[: -len(inner)])
     inbox.reader.feed(whole[-len(inner) :])
     assert [payload for _, payload in inbox.taken] == [b"i" * 60, message]
+
+
+@pytest.mark.parametrize("key", [None, b"\x01\x80\xfe\x7e"])
+def test_small_messages_of_each_size_are_written_and_read_in_one_step(key: bytes | None) -> None:
+    reader = Inbox(masked=key is not None, limit=300).reader
+    for size in range(302):
+        payload = bytes(number % 251 for number in range(size))
+        frame = small_frame(payload) if key is None else small_masked_frame(payload, key)
+        assert frame == encode(Opcode.BINARY, payload, key)
+        reader.buffer()[: len(frame) + 1] = frame + b"\x82"
+        assert reader.whole_message(len(frame)) == (payload if size <= 300 else None)
+        for other in (*range(len(frame)), len(frame) + 1):
+            assert reader.whole_message(other) is None, (size, other)
 
 
 def test_a_whole_message_between_fragments_is_refused() -> None:

@@ -3,13 +3,17 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.api.batch_gate import BatchGate
 from ottla.broker.api.fetch import LongPolls, fetch
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.produce import PendingProduce
+from ottla.broker.api.produce_wait import WAIT_S_MAX, BegunProduce
+from ottla.broker.api.usual_produce import UsualProduce, begin_usual
 from ottla.broker.replication.replica_session import ReplicaSession
-from ottla.log.batch.records import batches_in
+from ottla.log.batch.checksum import crc32c
+from ottla.log.batch.records import TRANSACTIONAL_BIT, batches_in
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import (
@@ -31,21 +35,25 @@ from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batc
 LONG_MS = 60_000
 
 
-@pytest.fixture
-async def broker() -> OneBroker:
+@pytest.fixture(params=[False, True], ids=["general", "short"])
+async def broker(request) -> OneBroker:
     quorum = SmallQuorum(A, B, C)
     quorum.create("t", TOPIC, A, B, C)
     quorum.create("alone", OTHER, A)
     broker = OneBroker(quorum)
+    broker.tries_short_path = request.param
     await broker.start()
     return broker
 
 
-def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> PendingProduce:
+def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> BegunProduce:
     targets = tuple(ProducePartition(topic, 0, len(b)) for topic, b in zip(topics, batches, strict=True))
-    pending = PendingProduce(
-        broker.manager, BatchGate(broker.manager.run_blocking, None), ProduceRequest(acks, timeout_ms, targets)
-    )
+    gate, request = BatchGate(broker.manager.run_blocking, None), ProduceRequest(acks, timeout_ms, targets)
+    if broker.tries_short_path and len(batches) == 1:
+        usual = begin_usual(broker.manager, gate, request, memoryview(batches[0]), False)
+        if usual is not None:
+            return usual
+    pending = PendingProduce(broker.manager, gate, request)
     pending.append([memoryview(batch) for batch in batches])
     return pending
 
@@ -64,7 +72,7 @@ class Followers:
             session.receive(ReplicaFetchRequest(0, 1, (FetchPartition(TOPIC, 0, offset, epoch),)))
 
 
-async def waiting(pending: PendingProduce) -> asyncio.Task:
+async def waiting(pending: BegunProduce) -> asyncio.Task:
     task = asyncio.create_task(pending.response())
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -86,6 +94,37 @@ async def test_acks_all_waits_for_every_in_sync_replica(broker):
     followers.acknowledge(2)
     (result,) = (await task).partitions
     assert (result.error, result.base_offset, result.log_start_offset) == (ErrorCode.NONE, 0, 0)
+
+
+async def test_only_the_usual_request_takes_the_short_path(broker):
+    broker.quorum.create("__consumer_offsets", "I" * 22, A)
+    broker.quorum.create("keyed", "K" * 22, A)
+    await broker.see()
+    keyed = broker.replica("K" * 22).log
+    keyed.config = replace(keyed.config, cleanup_policy="compact")
+    assert isinstance(produce(broker, a_batch()), UsualProduce) == broker.tries_short_path
+    in_transaction = bytearray(a_batch(producer=(1, 0, 0)))
+    in_transaction[22] |= TRANSACTIONAL_BIT
+    in_transaction[17:21] = crc32c(in_transaction[21:]).to_bytes(4, "big")
+    stored = broker.replica().log
+    stored.append_as_leader(bytes(in_transaction), 0, in_transaction=True)  # so that the log would accept it again
+    for unusual in (
+        produce(broker, a_batch(), acks=1),
+        produce(broker, a_batch(), timeout_ms=int(WAIT_S_MAX * 1000) + 1),
+        produce(broker, bytes(in_transaction)),
+    ):
+        assert isinstance(unusual, PendingProduce)
+    for topic, error in (("I", ErrorCode.INVALID_TOPIC_EXCEPTION), ("K", ErrorCode.INVALID_RECORD)):
+        assert (await result_of(produce(broker, a_batch(), topics=(topic * 22,)))).error is error
+
+
+async def test_a_result_has_the_brokers_time_and_each_batch_is_counted_once(broker):
+    replica = broker.replica(OTHER)
+    replica.log.config = replace(replica.log.config, message_timestamp_type="LogAppendTime")
+    result = await result_of(produce(broker, a_batch(count=3), topics=(OTHER,)))
+    assert result.log_append_time_ms == broker.clock.now_ms()
+    assert produce(broker, b"\0" * 80, topics=(OTHER,)).failed
+    assert (replica.traffic.batches, replica.traffic.refused_batches, replica.traffic.messages_in) == (2, 1, 3)
 
 
 async def test_it_is_told_once_and_leaves_nothing_behind(broker):

@@ -40,7 +40,8 @@ class Asker:
             known.update({asked.partition: replace(asked) for asked in request.changed})
 
     def answer(self, session: ReplicaSession, budget: int) -> tuple[FetchResponse, list[bytes]]:
-        parts = session.collect_short(budget) if self.short else None
+        usual = session.collect_last_batch(budget) if self.short else None
+        parts = [usual] if usual else session.collect_short(budget) if self.short else None
         if parts is None:
             response, parts = session.collect(budget)
             for result in response.partitions:

@@ -279,7 +279,9 @@ class World:
         if stream.answer is not None:
             return
         self.ask(stream, replica)
-        parts = stream.session.collect_short(1 << 20) if self.short else None
+        usual = stream.session.collect_last_batch(1 << 20) if self.short else None
+        self.counts["last batch"] += usual is not None
+        parts = [usual] if usual else stream.session.collect_short(1 << 20) if self.short else None
         if parts is not None:
             news, batches = decode_answer(b"".join(parts))
             self.counts["short answer"] += len(news)

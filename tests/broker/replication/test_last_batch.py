@@ -1,0 +1,93 @@
+"""The short path for a follower that keeps up: it answers exactly as the general code does, or leaves it to that."""
+
+import random
+from collections import Counter
+
+import pytest
+
+from ottla.broker.replication.replica_session import ReplicaSession
+from ottla.log.batch.records import batches_in
+from ottla.protocol.frames import encode_frame
+from ottla.protocol.records import FetchPartition, ReplicaFetchRequest
+from ottla.protocol.short_fetches import decode_answer
+from ottla.raft.metadata.commands import FenceBroker
+
+from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
+
+PARTITIONS = 2
+VALUES = [a_batch(b"x" * size) for size in (1, 1, 1, 300, 9_000)]
+STEPS = {"append": 30, "answer": 40, "other": 15, "trim": 3, "throttle": 2, "depose": 0.3}
+
+
+class Leader:
+    """A leader with a session of follower B, which acknowledges what it gets."""
+
+    def __init__(self, *, takes_short_path: bool) -> None:
+        self.takes_short_path = takes_short_path
+        self.counts: Counter[str] = Counter()
+        self.said: list[object] = []
+
+    async def start(self) -> None:
+        quorum = SmallQuorum(A, B, C)
+        quorum.create("t", TOPIC, A, B, C, partitions=PARTITIONS)
+        self.broker = OneBroker(quorum)
+        await self.broker.start()
+        self.replicas = [self.broker.replica(TOPIC, number) for number in range(PARTITIONS)]
+        self.session, self.other = (
+            ReplicaSession(each, quorum.epochs[each], self.broker.manager.find, self.broker.clock) for each in (B, C)
+        )
+        named = tuple(FetchPartition(TOPIC, number, 0, 0, 0) for number in range(PARTITIONS))
+        self.session.receive(ReplicaFetchRequest(0, 1, named))
+
+    async def step(self, chance: random.Random) -> None:
+        (what,) = chance.choices(list(STEPS), list(STEPS.values()))
+        replica = self.replicas[chance.random() < 0.2]
+        if what == "answer":
+            self.answer(chance.choice([1 << 20] * 5 + [100, 0]))
+        elif replica.leader is None:
+            pass
+        elif what == "append":
+            replica.append(memoryview(chance.choice(VALUES)), need_all=False)
+        elif what == "other":
+            asked = FetchPartition(TOPIC, replica.partition, replica.log.log_end_offset, 0, 0)
+            self.other.receive(ReplicaFetchRequest(0, 1, (asked,)))
+        elif what == "trim":  # as retention may, while the follower is not in sync
+            replica.log.advance_log_start(chance.choice([replica.high_watermark] * 3 + [replica.log.log_end_offset]))
+        elif what == "throttle":
+            replica.leader.throttles = chance.random() < 0.5
+            replica.leader.isr.committed = frozenset({A, C} if replica.leader.throttles else {A, B, C})
+        else:
+            self.broker.quorum.decide(FenceBroker(A, self.broker.quorum.epochs[A]))
+            await self.broker.see()
+
+    def answer(self, budget: int) -> None:
+        message = self.session.collect_last_batch(budget) if self.takes_short_path else None
+        self.counts["short path" if message else "general"] += 1
+        if message is None and (parts := self.session.collect_short(budget)) is not None:
+            message = b"".join(parts)
+        if message is None:
+            response, batches = self.session.collect(budget)
+            numbers = [result.partition for result in response.partitions]
+            message = encode_frame(1, response, batches)
+        else:
+            news, batches = decode_answer(message)
+            numbers = [each[0] for each in news]
+        traffic = self.replicas[0].traffic
+        self.said.append((message, list(self.session.ready), traffic.reads, traffic.bytes_out))
+        got = [(number, list(batches_in(data))) for number, data in zip(numbers, batches, strict=False) if data]
+        self.session.receive_short([(number, each[-1].next_offset) for number, each in got])
+
+
+@pytest.mark.parametrize("block", range(2))
+async def test_the_short_path_answers_as_the_general_code(block: int) -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(block * 40, block * 40 + 40):
+        short, general = Leader(takes_short_path=True), Leader(takes_short_path=False)
+        for leader in (short, general):
+            await leader.start()
+            chance = random.Random(seed)
+            for _ in range(120):
+                await leader.step(chance)
+        assert short.said == general.said, seed
+        counts += short.counts
+    assert min(counts["short path"], counts["general"]) > 100, counts
