@@ -29,12 +29,10 @@ def run(arguments: Sequence[str]) -> int:
     """Run the command line and return its exit code."""
     from ottla.client.errors import OttlaError
 
-    from .app import make_app
     from .problems import EXIT_DONE, EXIT_INTERRUPTED, exit_code_for, show_problem
 
     try:
-        result = make_app()(list(arguments), standalone_mode=False, prog_name="ottla")
-        return result if isinstance(result, int) else 0
+        return _run_command(arguments)
     except OttlaError as error:
         return _fail(show_problem(error), exit_code_for(error))
     except BrokenPipeError:  # `ottla consume t | head`: the reader has ended, which is no failure
@@ -47,6 +45,19 @@ def run(arguments: Sequence[str]) -> int:
         return EXIT_INTERRUPTED
     except Exception as error:
         return _end_of_typer(error)
+
+
+def _run_command(arguments: Sequence[str]) -> int:
+    from .cluster.start_arguments import read_start
+
+    if (start := read_start(arguments)) is not None:
+        from .cluster.start import start_node
+
+        return start_node(*start)
+    from .app import make_app
+
+    result = make_app()(list(arguments), standalone_mode=False, prog_name="ottla")
+    return result if isinstance(result, int) else 0
 
 
 def _end_of_typer(error: Exception) -> int:
