@@ -1,8 +1,10 @@
 """Structured logs on standard error: readable lines on a terminal, JSON lines otherwise."""
 
+import io
 import logging
 import re
 import sys
+from typing import TextIO
 
 import structlog
 from aiohttp.http_exceptions import HttpProcessingError
@@ -33,6 +35,24 @@ def without_secrets(
     return event
 
 
+def draw_traceback(line: TextIO, failure: structlog.types.ExcInfo) -> None:
+    """Add a traceback with colours and local variables to a line for a terminal, as structlog does if it has rich.
+
+    A node loads rich only now. If it cannot open the files, the traceback is plain.
+    """
+    try:
+        from rich.console import Console
+        from rich.traceback import Traceback
+
+        drawn = io.StringIO()
+        traceback = Traceback.from_exception(*failure, show_locals=True, width=None, word_wrap=True)
+        Console(file=drawn, color_system="truecolor").print(traceback)
+    except (ImportError, OSError):
+        structlog.dev.plain_traceback(line, failure)
+    else:
+        line.write(f"\n{drawn.getvalue()}")
+
+
 def configure_logs(level: str, *, node: str = "") -> None:
     """Send the logs of structlog and of the standard library to standard error, from ``level`` on."""
     shared: list[structlog.types.Processor] = [
@@ -43,7 +63,9 @@ def configure_logs(level: str, *, node: str = "") -> None:
     ]
     terminal = sys.stderr.isatty()
     renderer: structlog.types.Processor = (
-        structlog.dev.ConsoleRenderer() if terminal else structlog.processors.JSONRenderer()
+        structlog.dev.ConsoleRenderer(exception_formatter=draw_traceback)
+        if terminal
+        else structlog.processors.JSONRenderer()
     )
     last: list[structlog.types.Processor] = [structlog.stdlib.ProcessorFormatter.remove_processors_meta]
     if not terminal:
