@@ -12,6 +12,7 @@ from ottla.client.version import VERSION
 
 from ..output import talk
 from ..problems import UsageProblem
+from .node_libraries import without_unused_parts
 from .port_owner import port_owner
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
 
     With the setting ``processes`` this returns in each of the processes.
     """
-    with without_collector():
+    with without_collector(), without_unused_parts():
         from ottla.broker.config import load_settings
         from ottla.broker.kafka.listener import KafkaPortTaken
         from ottla.broker.main import run_node
