@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,6 +12,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ..replication.replica import Refused
 from .caller import Caller
 from .codec.entities import Answer, Entity, Fields, field, id_of
+from .codec.header import Header
 from .codec.refusals import refused_element
 from .enforcement import complete, narrow, require
 from .hidden_parts import without_hidden_parts
@@ -22,6 +24,21 @@ Handle = Callable[[Entity], Awaitable[Answer]]
 """Answers the part of a request that is allowed."""
 _TRANSACTIONS = 1
 _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+
+async def answer_checked(
+    handler: Callable[[BrokerView, Caller, Header, Entity], Awaitable[Answer]],
+    view: BrokerView,
+    caller: Caller,
+    header: Header,
+    request: Entity,
+) -> Answer:
+    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises Refused."""
+    if caller.is_checked:
+        return await answer_permitted(view, caller, header.key, request, partial(handler, view, caller, header))
+    if caller.is_tried:
+        await try_out(view, caller, header.key, request)
+    return await handler(view, caller, header, request)
 
 
 async def answer_permitted(view: BrokerView, caller: Caller, key: ApiKey, request: Entity, handle: Handle) -> Answer:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import TypeVar
 
 import structlog
@@ -79,7 +79,6 @@ class KafkaDoor:
         self._partial_bytes_max = settings.inflight_bytes_max
         self._metrics = metrics
         self._inflight = inflight
-        self._shared = bytearray(SHARED_BYTES)
         self._connections: dict[Connection, None] = {}
         self._polls = LongPolls()
         self._last_closed: asyncio.Future[None] | None = None  # resolved when the last connection closes
@@ -169,6 +168,11 @@ class KafkaDoor:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_WAIT_S):
                     await self._last_closed
+
+    @cached_property
+    def _shared(self) -> bytearray:
+        """The buffer into which all connections read. A node without Kafka clients has none."""
+        return bytearray(SHARED_BYTES)
 
     def _connection(self, listener: str) -> Connection:
         return Connection(self, self._limits, self._shared, listener)

@@ -10,7 +10,6 @@ from ottla.protocol.error_codes import ErrorCode
 
 from ..replication.replica import Refused
 from .caller import Caller, Hangup, Parts
-from .checked_requests import answer_permitted, try_out
 from .codec.aside import LARGE_REQUEST_BYTES, RunAside, is_large
 from .codec.entities import Answer, Entity, decode, duration, encode, is_loaded, load
 from .codec.header import Header, response_header
@@ -65,13 +64,7 @@ def _prepare(key: ApiKey, version: int) -> None:
 async def answer_cold(view: BrokerView, caller: Caller, header: Header, request: Entity, run_aside: RunAside) -> Parts:
     """Return the whole response. Raises Hangup."""
     try:
-        handle = partial(_handlers()[header.key], view, caller, header)
-        if caller.is_checked:
-            answer = await answer_permitted(view, caller, header.key, request, handle)
-        else:
-            if caller.is_tried:
-                await try_out(view, caller, header.key, request)
-            answer = await handle(request)
+        answer = await _handlers()[header.key](view, caller, header, request)
     except Refused as refused:
         refusal = await run_aside(partial(encode_error, header.key, header.version, refused.error, request))
         if refusal is None:
@@ -89,10 +82,11 @@ def _encoded(header: Header, answer: Answer, throttle_ms: int) -> bytes:
 
 @cache
 def _handlers() -> dict[ApiKey, Handler]:
-    """Return the handler of each request.
+    """Return the handler of each request, which first checks the caller's permissions.
 
     They are loaded at first use: a node without Kafka clients does not need them.
     """
+    from .checked_requests import answer_checked
     from .requests import (
         acls,
         cluster,
@@ -120,4 +114,4 @@ def _handlers() -> dict[ApiKey, Handler]:
         *(transactions, transaction_offsets, hanging_transactions, share_fetch, share_groups, streams_groups),
         *(acls, quotas, users, telemetry),
     )
-    return {key: handler for module in modules for key, handler in module.HANDLERS.items()}
+    return {key: partial(answer_checked, handler) for module in modules for key, handler in module.HANDLERS.items()}
