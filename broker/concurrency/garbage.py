@@ -42,8 +42,8 @@ class ShortCollections:
     def start(self) -> None:
         """Freeze all present objects, which are mostly loaded modules, and from now on the survivors."""
         gc.freeze()
-        self._alive = self._at_first = gc.get_freeze_count()
-        self._count()
+        self._alive = self._at_first = gc.get_freeze_count()  # this takes 10 ms, since it walks through all of them
+        self._plan(self._alive)
         gc.callbacks.append(self._collected)
 
     def stop(self) -> None:
@@ -62,13 +62,13 @@ class ShortCollections:
         self._uncounted -= 1
         if self._thawed:
             self._thawed, self._alive = False, gc.get_freeze_count()
-            self._count()
+            self._plan(self._alive)
         elif self._uncounted <= 0:
-            self._count()
+            self._plan(gc.get_freeze_count())
 
-    def _count(self) -> None:
+    def _plan(self, frozen: int) -> None:
         """Thaw all objects if too many are frozen. Otherwise, put off the next count until that is possible."""
-        room = 2 * self._alive + self._growth_max - gc.get_freeze_count()
+        room = 2 * self._alive + self._growth_max - frozen
         self._thawed = room < 0
         if self._thawed:
             gc.unfreeze()
