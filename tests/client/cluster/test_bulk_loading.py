@@ -4,6 +4,7 @@ import gc
 import importlib.util
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +14,10 @@ NEVER = {"cryptography", "jwt", "pydantic", "re2", "kio", "tomllib", "sqlite3", 
 OF_COMMANDS = {"typer", "click", "ottla.cli", "uvloop"}
 OF_PEOPLE = {f"ottla.broker.http.{name}" for name in ("records", "groups", "events")}
 OF_KAFKA = {f"ottla.broker.kafka.{name}" for name in ("door", "connection", "view")}
-OF_COLD_REQUESTS = {f"ottla.broker.kafka.requests.{name}" for name in ("groups", "commits", "topics", "configs")}
+OF_COLD_REQUESTS = {
+    *(f"ottla.broker.kafka.requests.{name}" for name in ("groups", "commits", "topics", "configs")),
+    *(f"ottla.broker.kafka.{name}" for name in ("checked_requests", "enforcement", "permissions")),
+}
 OF_CLIENTS = {
     f"ottla.client.{name}"
     for name in (
@@ -22,6 +26,9 @@ OF_CLIENTS = {
     )
 }
 OF_OBSERVERS = {"ottla.raft.membership.observer"}
+OF_OTHER_COMMANDS = {"typer", "ottla.cli.app", "ottla.cli.options", "ottla.cli.manage", "ottla.cli.records"}
+OPTIONAL = {"rich", "pygments", "bz2", "lzma"}
+OF_COMPRESSION = {"zstandard", "lz4", "cramjam"}
 
 FIRST_CLUSTER = """
 import sys
@@ -38,10 +45,22 @@ from ottla.cli.main import run
 assert run(["start", "--set", "nonsense"]) == 2  # told once all is loaded
 print(*sys.modules)
 """
+READY_NODE = """
+import os, sys, threading
+from ottla.cli.main import main
+
+def tell_modules():
+    sys.stdin.read()
+    print(*sys.modules, flush=True)
+    os._exit(0)
+
+threading.Thread(target=tell_modules, daemon=True).start()
+main(["start", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0"])
+"""
 
 
 def test_the_lists_name_modules_that_exist() -> None:
-    for name in OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS:
+    for name in OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS | OF_OTHER_COMMANDS | OPTIONAL:
         assert importlib.util.find_spec(name) is not None, name
 
 
@@ -66,6 +85,18 @@ def test_the_kafka_door_loads_schemas_only_for_who_asks() -> None:
 
 def test_a_started_node_has_no_libraries_of_other_commands() -> None:
     assert not loaded_by(COMMAND) & (NEVER | OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS)
+
+
+@pytest.mark.processes
+def test_a_ready_node_of_the_command_has_only_what_it_uses(tmp_path: Path) -> None:
+    command, pipe = [sys.executable, "-c", READY_NODE], subprocess.PIPE
+    with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as node:
+        assert node.stderr is not None
+        assert any("node.ready" in line for line in node.stderr)
+        found = set(node.communicate(timeout=60)[0].split())
+    assert found >= OF_KAFKA
+    assert not found & (NEVER | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS)
+    assert not found & (OF_OTHER_COMMANDS | OPTIONAL | OF_COMPRESSION)
 
 
 @pytest.mark.parametrize("was_on", [True, False])
