@@ -7,6 +7,7 @@ each piece they pause for as long as it took: so cleaning uses at most half a co
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -308,11 +309,21 @@ class Housekeeper:
             new.close()
             await self._run_blocking(new.delete)
             return False
-        await self._run_blocking(lambda: self._storage.sync_directory(partition_log.directory))
+        await self._sync_swap(partition_log, new)
         if self._high_watermark(partition_log) is None or not partition_log.swap(group, new):
             return False
         self._throw_away(partition_log, group)
         return True
+
+    async def _sync_swap(self, partition_log: PartitionLog, new: Segment) -> None:
+        """Make a prepared swap durable, or else abandon it: a log cannot move while it has one. Raises OSError."""
+        try:
+            await self._run_blocking(lambda: self._storage.sync_directory(partition_log.directory))
+        except OSError:
+            partition_log.abandon_swap(new)
+            with suppress(OSError):
+                await self._run_blocking(new.delete)
+            raise
 
     def _note_cleaned(self, partition_log: PartitionLog, stats: CleaningStats) -> None:
         total = self.tally.cleaned

@@ -158,9 +158,17 @@ class PartitionLog(LogWriter):
         """
         return not self._durability.closed and self._swap.finish(old, new)
 
+    def abandon_swap(self, new: Segment) -> None:
+        """End a prepared swap whose directory cannot be synced. The caller then tries to delete the files of ``new``.
+
+        The next start may still find them and finish the swap. So the next truncation or swap first deletes them for
+        good, and waits for one sync of the directory.
+        """
+        self._swap.abandon(new)
+
     @property
     def is_swapping(self) -> bool:
-        """Whether a cleaned segment is between ``prepare_swap`` and ``swap``."""
+        """Whether a cleaned segment is between ``prepare_swap`` and ``swap`` or ``abandon_swap``."""
         return self._swap.segment is not None
 
     @contextmanager

@@ -1,6 +1,7 @@
 """After an interruption at any change that cleaning makes to the disk, the log is complete with all newest records."""
 
 import asyncio
+import errno
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -127,6 +128,52 @@ def test_a_truncation_while_a_swap_is_prepared_forgets_the_cleaned_segment() -> 
     assert whole(log) == content
     assert log.log_end_offset == third
     again = manager_of(storage.kill()).get_or_create(PARTITION, TOPIC_ID, CONFIG)
+    assert whole(again) == content
+
+
+def stop_a_swap(manager: LogManager, storage: CrashingStorage, log: PartitionLog, *, can_remove: bool) -> None:
+    """Let a full disk refuse the sync of a prepared swap."""
+    work = housekeeper_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn).clean()
+    while not log.is_swapping:
+        work.send(None)
+    storage.fail("sync_directory", 1, errno.ENOSPC)
+    if not can_remove:
+        storage.fail("remove", 1, errno.ENOSPC, name_contains=".swap")
+    drive(work)
+    assert not storage.has_faults
+    assert manager.failed is None
+    assert not log.is_swapping
+
+
+def swap_files(storage: CrashingStorage, log: PartitionLog) -> list[str]:
+    return [name for name in storage.listdir(log.directory) if name.endswith(".swap")]
+
+
+@pytest.mark.parametrize("can_remove", [True, False])
+def test_a_swap_that_a_full_disk_stops_is_given_up_and_the_next_cleaning_works(can_remove: bool) -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    content, before = whole(log), newest(log)
+    stop_a_swap(manager, storage, log, can_remove=can_remove)
+    assert whole(log) == content
+    assert bool(swap_files(storage, log)) != can_remove
+    clean(manager, storage, log.log_end_offset)
+    assert log.size_bytes < len(content)
+    assert newest(log) == before
+    assert swap_files(storage, log) == []
+
+
+@pytest.mark.parametrize("can_remove", [True, False])
+@pytest.mark.parametrize("seed", range(4))
+def test_a_swap_that_was_given_up_brings_back_no_truncated_record(can_remove: bool, seed: int) -> None:
+    storage = CrashingStorage(seed)
+    manager, log = filled(storage)
+    stop_a_swap(manager, storage, log, can_remove=can_remove)
+    log.truncate_to(Offset(2))
+    log.append_as_leader(keyed(("k0", "later")), EPOCH)
+    drive(manager.flush(inline))
+    content = whole(log)
+    again = manager_of(storage.crash(seed)).get_or_create(PARTITION, TOPIC_ID, CONFIG)
     assert whole(again) == content
 
 

@@ -134,6 +134,23 @@ def test_a_log_moves_while_it_is_compacted(number: int) -> None:
     check_compacted(moving)
 
 
+def test_a_log_moves_after_a_full_disk_has_stopped_a_swap() -> None:
+    moving = compacted()
+
+    def fill_the_disk() -> None:
+        if moving.log.is_swapping and not moving.storage.has_faults:
+            moving.storage.fail("sync_directory", 1, errno.ENOSPC, name_contains=NAME)
+
+    clean(moving, fill_the_disk)
+    moving.storage.forgive()
+    move = moving.caught_up()
+    drive(move.switch(moving.log.log_end_offset))
+    assert move.has_switched
+    moving.finish(move)
+    clean(moving)
+    check_compacted(moving)
+
+
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EIO], ids=["full", "failing"])
 @pytest.mark.parametrize("operation", ["write", "sync", "create", "replace", "sync_directory"])
 def test_an_error_of_the_target_ends_the_move_and_costs_no_record(operation: str, error: int) -> None:
