@@ -126,15 +126,21 @@ def _k8s(
 def _prometheus(
     nodes: Nodes,
     to: Annotated[Path | None, typer.Option(metavar="DIR", help="Write the files into this directory instead.")] = None,
+    processes: Annotated[
+        int,
+        typer.Option(
+            metavar="N", min=1, max=64, help="Number of nodes on each machine, as in `ottla start --processes`."
+        ),
+    ] = 1,
 ) -> None:
     from .machines import node_names
     from .prometheus import print_files, write_files
 
     names = node_names(nodes)
     if to is None:
-        print_files(names)
+        print_files(names, processes)
     else:
-        write_files(names, to)
+        write_files(names, to, processes)
 
 
 def _grafana() -> None:

@@ -92,20 +92,20 @@ groups:
 """
 
 
-def files(names: Sequence[str]) -> dict[str, str]:
-    """Return the content of each file, by its name."""
-    targets = ", ".join(f'"{name}:{HTTP_PORT}"' for name in names)
+def files(names: Sequence[str], processes: int = 1) -> dict[str, str]:
+    """Return the content of each file, by its name. Each machine runs ``processes`` nodes, whose ports count up."""
+    targets = ", ".join(f'"{name}:{HTTP_PORT + number}"' for name in names for number in range(processes))
     return {CONFIG_FILE: CONFIG.format(targets=targets), RULES_FILE: RULES}
 
 
-def print_files(names: Sequence[str]) -> None:
+def print_files(names: Sequence[str], processes: int = 1) -> None:
     """Print both files, each after a comment with its name."""
-    print("\n".join(f"# {name}\n{text}" for name, text in files(names).items()), end="")
+    print("\n".join(f"# {name}\n{text}" for name, text in files(names, processes).items()), end="")
 
 
-def write_files(names: Sequence[str], directory: Path) -> None:
+def write_files(names: Sequence[str], directory: Path, processes: int = 1) -> None:
     """Write both files. Raises OttlaError if one of them exists."""
-    found = files(names)
+    found = files(names, processes)
     taken = next((directory / name for name in found if (directory / name).exists()), None)
     if taken is not None:
         raise OttlaError(f"{taken} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Name a new directory.")

@@ -26,6 +26,21 @@ def test_each_node_is_read() -> None:
     assert [job["static_configs"][0]["targets"] for job in config["scrape_configs"]] == [["a:7080", "b:7080"]] * 2
 
 
+def test_each_process_of_a_machine_is_read(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    command = ["generate", "prometheus", "--nodes", "a,b", "--processes", "2"]
+    assert run([*command, "--to", str(tmp_path)]) == 0
+    written = (tmp_path / "prometheus.yml").read_text()
+    targets = [job["static_configs"][0]["targets"] for job in yaml.safe_load(written)["scrape_configs"]]
+    assert targets == [["a:7080", "a:7081", "b:7080", "b:7081"]] * 2
+    assert run(command) == 0
+    assert written in capfd.readouterr().out
+
+
+@pytest.mark.parametrize("processes", ["0", "65"])
+def test_a_machine_has_as_many_processes_as_a_node_accepts(processes: str) -> None:
+    assert run(["generate", "prometheus", "--nodes", "a", "--processes", processes]) == 2
+
+
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
 def test_prometheus_accepts_the_files(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["generate", "prometheus", "--nodes", "a,b", "--to", str(tmp_path)]) == 0
