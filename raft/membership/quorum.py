@@ -14,7 +14,6 @@ from typing import Any
 
 import aiohttp
 from aiohttp import web
-from pysyncobj.config import FAIL_REASON
 
 from ottla.log.environment.chance import Chance
 from ottla.log.environment.clock import Clock
@@ -23,15 +22,15 @@ from ottla.log.environment.storage import Storage
 from ..consensus.applied_index import AppliedIndex
 from ..consensus.engine import SafeSyncObj
 from ..consensus.group_commit import GroupCommit, RunBlocking
+from ..consensus.open_proposals import OpenProposals
 from ..consensus.proposals import (
     Outcome as Outcome,
     Proposal as Proposal,
     QuorumSettings as QuorumSettings,
     QuorumUnavailable as QuorumUnavailable,
     failed,
-    proposal_of,
 )
-from ..consensus.pysyncobj_core import Applied, Timing
+from ..consensus.pysyncobj_core import Timing
 from ..consensus.snapshot_keeper import SnapshotKeeper, StateHooks
 from ..consensus.snapshot_transfer import SNAPSHOT_PATH
 from ..consensus.transport import RAFT_PATH, Connected, RaftTransport
@@ -46,8 +45,6 @@ from .place import Place
 from .tail_server import TailDesk
 
 log = logging.getLogger(__name__)
-
-PROPOSALS_MAX = 10_000
 
 
 class MetadataQuorum:
@@ -127,8 +124,7 @@ class MetadataQuorum:
         self._tasks: list[asyncio.Task[None]] = []
         self._applied = applied or AppliedIndex()
         self._seen: tuple[object, ...] = ()
-        self._open: dict[asyncio.Future[Applied], None] = {}  # proposals without an outcome, in order
-        self._barrier: asyncio.Future[Applied] | None = None  # a no-op that is not in the log yet
+        self._proposals = OpenProposals(self._wake, self._settings.propose_timeout_s)
         self._left_at: Place | None = None
         self.newest_voters: VoterRecord | None = None  # in the log when this voter stopped, committed or not
         self._ended = False
@@ -255,9 +251,7 @@ class MetadataQuorum:
         for handle in (self._timer, self._next_turn):
             if handle is not None:
                 handle.cancel()
-        for future in list(self._open):
-            if not future.done():
-                future.set_exception(QuorumUnavailable("Raft has stopped on this node"))
+        self._proposals.end()
         self._applied.stop()
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
@@ -312,7 +306,7 @@ class MetadataQuorum:
             self._drive()
 
     def _turn(self, core: SafeSyncObj) -> None:
-        self._barrier = None  # its no-op enters the log in this tick, so later readers need another one
+        self._proposals.turn_begins()
         for event in self._transport.take_events():
             if isinstance(event, Connected):
                 core.connected(event.node_id, event.up)
@@ -357,29 +351,7 @@ class MetadataQuorum:
             return failed(f"COMMAND_TOO_LARGE: {len(command)} bytes; the limit is {MAX_COMMAND_BYTES}")
         if self._core is None or self._ended or not self._core.is_leader:
             return failed("NOT_LEADER")
-        if len(self._open) >= PROPOSALS_MAX:
-            return failed("QUEUE_FULL")
-        return await self._outcome(self._submit(self._core, command, no_op=False), timeout_s)
-
-    async def _outcome(self, future: "asyncio.Future[Applied]", timeout_s: float | None) -> Proposal:
-        self._open[future] = None
-        try:
-            async with asyncio.timeout(self._settings.propose_timeout_s if timeout_s is None else timeout_s):
-                return proposal_of(await future)
-        except TimeoutError:
-            return Proposal(Outcome.UNKNOWN, None, None, "TIMEOUT")
-        except QuorumUnavailable as stopped:
-            return Proposal(Outcome.UNKNOWN, None, None, f"STOPPED: {stopped}")
-        finally:
-            self._open.pop(future, None)
-
-    def _submit(self, core: SafeSyncObj, command: bytes, *, no_op: bool) -> "asyncio.Future[Applied]":
-        future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
-        self._open[future] = None
-        future.add_done_callback(lambda done: self._open.pop(done, None))
-        core.propose(command, lambda outcome: None if future.done() else future.set_result(outcome), no_op=no_op)
-        self._wake()
-        return future
+        return await self._proposals.propose(self._core, command, timeout_s)
 
     async def read_barrier(self, timeout_s: float | None = None) -> int:
         """Return an index. A node that has applied it has everything that was committed before this call.
@@ -389,17 +361,7 @@ class MetadataQuorum:
         """
         if self._core is None or self._ended or not self._core.is_leader:
             raise QuorumUnavailable("this node is not the quorum's leader")
-        if self._barrier is None:
-            self._barrier = self._submit(self._core, b"", no_op=True)
-            self._barrier.add_done_callback(_retrieve)
-        try:
-            async with asyncio.timeout(self._settings.propose_timeout_s if timeout_s is None else timeout_s):
-                outcome = await asyncio.shield(self._barrier)
-        except TimeoutError:
-            raise QuorumUnavailable("a majority of the voters did not answer in time") from None
-        if outcome.error != FAIL_REASON.SUCCESS:
-            raise QuorumUnavailable("this node is no longer the quorum's leader")
-        return outcome.index
+        return await self._proposals.read_barrier(self._core, timeout_s)
 
     async def wait_applied(self, index: int, timeout_s: float) -> None:
         """Wait until entry ``index`` is applied on this node. Raises TimeoutError."""
@@ -499,14 +461,4 @@ class MetadataQuorum:
         """
         if self._core is None or self._ended:
             return failed("NOT_LEADER")
-        future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
-        why = self._core.change_voters(wanted, lambda result: None if future.done() else future.set_result(result))
-        if why is not None:
-            return failed(why)
-        self._wake()
-        return await self._outcome(future, timeout_s)
-
-
-def _retrieve(future: "asyncio.Future[Applied]") -> None:
-    if not future.cancelled():
-        future.exception()
+        return await self._proposals.change_voters(self._core, wanted, timeout_s)

@@ -237,7 +237,7 @@ BUGS: dict[str, Bug] = {
     "frame_out_of_turn": Bug(lambda: _patched(transport, "_decode_frame", _frame_out_of_turn), 0),
     "count_after_telling": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _count_after_telling), 6),
     "anybody_is_told": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _anybody_is_told), 0),
-    "lost_is_failed": Bug(lambda: mock.patch("ottla.raft.membership.quorum.proposal_of", _lost_is_failed), None),
+    "lost_is_failed": Bug(lambda: mock.patch("ottla.raft.consensus.open_proposals.proposal_of", _lost_is_failed), None),
     "gave_up_is_failed": Bug(lambda: _patched(MetadataQuorum, "propose", _gave_up_is_failed), 2),
     "moved_voters_not_found": Bug(lambda: _patched(MetadataQuorum, "found", lambda quorum, voters: None), 4, True),
     "founders_for_ever": Bug(
