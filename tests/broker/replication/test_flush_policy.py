@@ -136,6 +136,15 @@ async def test_a_follower_acknowledges_once_durable() -> None:
     assert broker.replica().log.log_end_offset == 1
     await broker.release()
     assert named(await link.next()) == {"T": 1}
+    link.answer()
+    broker.executor.free.clear()
+    link.answer(FetchResult(TOPIC, 0, ErrorCode.NONE, size=len(data), leader_epoch=0), body=leaders_batch(1))
+    assert named(await link.next()) == {}
+    fetcher.follow(broker.replica())  # as after a deletion of records
+    assert named(await link.next()) == {}, "a short request for another reason does not acknowledge the record either"
+    link.answer()
+    await broker.release()
+    assert named(await link.next()) == {"T": 2}
     await fetcher.stop()
 
 
@@ -149,6 +158,30 @@ async def test_records_and_time_are_limits_too() -> None:
     await produce(broker)
     while broker.replica().log.recovery_point < 7:
         await asyncio.sleep(0.001)
+
+
+async def test_a_limit_of_time_works_without_other_flush_settings() -> None:
+    broker = await a_broker(flush_ms="1")
+    await produce(broker)
+    async with asyncio.timeout(10):
+        while not broker.replica().log.recovery_point:
+            await asyncio.sleep(0.001)
+
+
+async def test_the_word_of_an_earlier_run_stands_until_it_is_taken_back() -> None:
+    broker = await a_broker(flush="ack")
+    broker.executor.free.clear()
+    set_config(broker, flush="os")
+    broker.quorum.decide(UnfenceBroker(A, broker.quorum.register(A)))
+    again = OneBroker(broker.quorum, broker.storage.kill())
+    await again.start()
+    again.executor.free.clear()
+    task = produce(again)
+    await idle()
+    assert again.storage.exists(PROMISE)
+    assert not task.done()
+    await again.release()
+    assert (await task).partitions[0].error is ErrorCode.NONE
 
 
 async def test_the_word_is_given_after_a_sync_and_taken_back_before_it_is_broken() -> None:

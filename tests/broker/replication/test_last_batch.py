@@ -7,6 +7,7 @@ import pytest
 
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import encode_frame
 from ottla.protocol.records import FetchPartition, ReplicaFetchRequest
 from ottla.protocol.short_fetches import decode_answer
@@ -91,3 +92,23 @@ async def test_the_short_path_answers_as_the_general_code(block: int) -> None:
         assert short.said == general.said, seed
         counts += short.counts
     assert min(counts["short path"], counts["general"]) > 100, counts
+
+
+async def test_a_deposed_leader_sends_no_batch() -> None:
+    leader = Leader(takes_short_path=True)
+    await leader.start()
+    leader.session.receive(ReplicaFetchRequest(0, 1, (), ((TOPIC, 1),)))
+    leader.answer(1 << 20)
+    leader.replicas[0].append(memoryview(a_batch()), need_all=False)
+    leader.replicas[0].leave()
+    assert leader.session.collect_last_batch(1 << 20) is None
+    assert [each.error for each in leader.session.collect(1 << 20)[0].partitions] == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
+
+
+async def test_a_short_question_beyond_the_log_acknowledges_nothing() -> None:
+    leader = Leader(takes_short_path=True)
+    await leader.start()
+    leader.replicas[0].append(memoryview(a_batch()), need_all=False)
+    leader.session.receive_short([(0, 2)])
+    assert leader.replicas[0].leader.followers[B].log_end == 0
+    assert leader.session.collect(1 << 20)[0].partitions[0].diverging.end_offset == 1
