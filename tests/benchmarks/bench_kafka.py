@@ -5,11 +5,14 @@
 6 partitions, 3 replicas, acks=all, idempotent, a callback for each record; then consumed from the beginning. Before the
 first round all servers get ``--warm`` records, since a JVM becomes fast by working. Broker CPU is what the servers'
 processes used, per million records. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them);
-without, it is left out. NATS is sent prebuilt bytes. Nothing is asserted.
+without, it is left out. NATS is sent prebuilt bytes. librdkafka's mock of a cluster, which neither stores nor
+replicates, shows how fast the client itself can be. Before each turn, the data of the turns before is written to disk.
+Otherwise one side would work while the system writes back for another. Nothing is asserted.
 """
 
 import argparse
 import asyncio
+import os
 import shutil
 import tempfile
 from contextlib import AsyncExitStack
@@ -17,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client.client import connect
-from tests.benchmarks.bench_clients import Confluent
+from tests.benchmarks.bench_clients import Confluent, mock_brokers
 from tests.benchmarks.bench_cluster import Figures, OttlaServers, remove_topic, throughput
 from tests.benchmarks.nats_cluster import NatsServers, nats_server
 from tests.compatibility.oracle import ApacheKafka
@@ -41,6 +44,7 @@ class Kafka:
 
 
 async def measure(figures: Figures, name: str, servers: Any, addresses: str, topic: str, count: int, size: int) -> None:
+    await asyncio.to_thread(os.sync)
     client, cpu = Confluent(addresses, BATCH_BYTES), servers.cpu_seconds()
     produced = await client.produce(topic, b"x" * size, count)
     between = servers.cpu_seconds()
@@ -61,6 +65,7 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             await kafka.brokers.start()
         nats = await stack.enter_async_context(NatsServers(directory)) if nats_server() is not None else None
         client = await nats.client() if nats is not None else None
+        mock = Confluent(await stack.enter_async_context(mock_brokers()), BATCH_BYTES)
         for number in range(options.rounds + 1):
             counted, topic = figures if number else Figures(), f"bench-{number}"
             count, size = options.count if number else options.warm, options.size
@@ -70,6 +75,8 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             await remove_topic(cluster, topic)
             if kafka is not None:
                 await measure(counted, "kafka", kafka, kafka.brokers.kafka_servers, topic, count, size)
+            await asyncio.to_thread(os.sync)
+            counted.add("mock produce", (await mock.produce(topic, b"x" * size, options.count)).per_second)
             if nats is not None and client is not None:
                 work = client.publish(client.prebuilt(b"x" * size), options.count, 4096)
                 await throughput(counted, "nats", nats, options.count, work)
@@ -83,7 +90,10 @@ def report(figures: Figures, with_kafka: bool, with_nats: bool) -> None:
         for what in ("produce", "consume"):
             rate, cpu = figures.median(f"{name} {what}"), figures.median(f"{name} {what} CPU")
             print(f"{name:8} {what}  {rate:10,.0f} records/s   broker CPU {cpu:5.1f} s per million")
+    print(f"mock     produce  {figures.median('mock produce'):10,.0f} records/s")
+    print(f"produce: {figures.ratio('ottla produce', 'mock produce'):.2f} x the mock's rate")
     if with_kafka:
+        print(f"the mock has {figures.ratio('mock produce', 'kafka produce'):.2f} x Apache Kafka's rate")
         for what in ("produce", "consume"):
             rate, cpu = (figures.ratio(f"ottla {what}{kind}", f"kafka {what}{kind}") for kind in ("", " CPU"))
             print(f"{what}: {rate:.2f} x Apache Kafka's rate, {cpu:.2f} x its broker CPU")
