@@ -48,6 +48,9 @@ class Opcode(enum.IntEnum):
     PONG = 10
 
 
+_CONTINUATION, _BINARY = Opcode.CONTINUATION.value, Opcode.BINARY.value  # members of an enum are slow to look up
+
+
 class CloseCode(enum.IntEnum):
     """Reason why a stream ends (RFC 6455, section 7.4.1)."""
 
@@ -144,12 +147,11 @@ class FrameReader:
     def received(self, size: int) -> None:
         """Process ``size`` bytes that were written to ``buffer``. Raises FrameError."""
         if (message := self.whole_message(size)) is not None:
-            self._take(Opcode.BINARY, message)
+            self._take(_BINARY, message)
             return
         self.is_idle = False
         if self._head is not None:
-            self._filled += size
-            if self._filled == self._head.size:
+            if not self.continues_large(size):
                 self._end_large(self._head)
         elif self._rest:
             rest, self._rest = self._rest, _NOTHING
@@ -157,6 +159,14 @@ class FrameReader:
         else:
             self._cut(self.scratch[:size], stays=False)
         self._note_if_idle()
+
+    def continues_large(self, size: int) -> bool:
+        """Count ``size`` bytes if they continue a large payload and do not end it. If not, call ``received``."""
+        head = self._head
+        if head is None or self._filled + size == head.size:
+            return False
+        self._filled += size
+        return True
 
     def _note_if_idle(self) -> None:
         self.is_idle = self._head is None and self._fragments is None and not self._rest and not self.paused
@@ -287,9 +297,9 @@ class FrameReader:
             if size > CONTROL_BYTES_MAX or not first & _FIN or opcode > Opcode.PONG:
                 raise FrameError(CloseCode.PROTOCOL_ERROR, f"control frame {opcode} has {size} bytes or is fragmented")
             return
-        if opcode > Opcode.BINARY:
+        if opcode > _BINARY:
             raise FrameError(CloseCode.PROTOCOL_ERROR, f"opcode {opcode} is unknown")
-        if (opcode == Opcode.CONTINUATION) is (self._fragments is None):
+        if (opcode == _CONTINUATION) is (self._fragments is None):
             raise FrameError(CloseCode.PROTOCOL_ERROR, "a fragment belongs to no message, or to a second one")
         before = len(self._fragments) if self._fragments is not None else 0
         if before + size > self._max:

@@ -243,7 +243,7 @@ class Stream(asyncio.BufferedProtocol):
             assert self._on_message is not None
             self._on_message(message)  # the usual case, which needs none of the steps below
             return
-        if self._broken:
+        if self._broken or self._reader.continues_large(nbytes):
             return
         self._guarded(self._reader.received, nbytes)
         # Not earlier, because a transport that does not read does not notice a lost peer.

@@ -8,6 +8,7 @@ response   | topics: array of | name | partitions: array of | index: i32 | error
              | throttle ms: i32 (1+) | tags: 0 node endpoints (10+) |
 """
 
+import struct
 from collections.abc import Awaitable, Iterable, Sequence
 from typing import NamedTuple
 
@@ -22,9 +23,9 @@ from .caller import Caller, Hangup, Parts, Postponed
 from .codec.header import Header, response_header
 from .codec.leaders import current_leader, node_endpoints
 from .codec.schema_reader import BoundedCursor
-from .codec.wire import INT16, INT32, INT64, NO_TAGS, count, nullable_string, string
+from .codec.wire import INT32, INT64, NO_TAGS, count, nullable_string, string
 from .throttling import charge
-from .versions import JOINS_SINCE, SERVED, ApiKey, is_flexible
+from .versions import JOINS_SINCE, SERVED, ApiKey
 from .view import BrokerView
 
 OLDEST = SERVED[ApiKey.PRODUCE].oldest
@@ -39,6 +40,10 @@ ZSTD_SINCE = 7
 ABORTABLE_SINCE = 11
 """First version whose clients know TRANSACTION_ABORTABLE."""
 NO_TOPIC = TopicId("")
+_FLEXIBLE_SINCE = SERVED[ApiKey.PRODUCE].flexible
+_JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
+_ACKS_AND_TIMEOUT = struct.Struct(">hi")
+_RESULT = struct.Struct(">ihqqq")
 
 
 class Named(NamedTuple):
@@ -60,10 +65,10 @@ class Decoded(NamedTuple):
 
 def decode_produce(frame: memoryview, position: int, version: int) -> Decoded:
     """Decode the request from ``position`` on. Raises Malformed."""
-    flexible = is_flexible(ApiKey.PRODUCE, version)
+    flexible = version >= _FLEXIBLE_SINCE
     cursor = BoundedCursor(frame, position)
     transactional_id = cursor.string(flexible) if version >= OLDEST else None
-    acks, timeout_ms = cursor.int16(), cursor.int32()
+    acks, timeout_ms = cursor.fields(_ACKS_AND_TIMEOUT)
     partitions: list[Named] = []
     for _ in range(cursor.counted(flexible) or 0):
         topic = cursor.string(flexible) or ""
@@ -93,7 +98,7 @@ def begin_produce(view: BrokerView, caller: Caller, header: Header, frame: memor
         timeout_ms=max(0, asked.timeout_ms),
         partitions=tuple(_target(topics, asked.partitions[index]) for index in wanted),
         transactional_id=asked.transactional_id or "",
-        begins=header.version >= JOINS_SINCE[ApiKey.PRODUCE],
+        begins=header.version >= _JOINS_SINCE,
     )
     batches = [_records(asked.partitions[index]) for index in wanted]
     pending = view.api.begin_produce(request, batches, may_be_forgotten=True)
@@ -197,12 +202,11 @@ async def _answer(
         else _known(next(done), header.version)
         for index, named in enumerate(asked.partitions)
     ]
+    leaders = [result.leader for result in results if result.leader is not None]
     body = encode_produce(
         [(named.topic, result) for named, result in zip(asked.partitions, results, strict=True)],
         header.version,
-        node_endpoints(view, caller, (result.leader for result in results if result.leader is not None))
-        if header.version >= 10
-        else NO_TAGS,
+        node_endpoints(view, caller, leaders) if leaders and header.version >= 10 else NO_TAGS,
         pause_ms,
     )
     return (response_header(header.key, header.version, header.correlation_id), body)
@@ -210,6 +214,8 @@ async def _answer(
 
 def _known(result: ProduceResult, version: int) -> ProduceResult:
     """Return the result with an error that this version's clients know. They name topics, not topic ids."""
+    if not result.error:
+        return result
     if result.error is ErrorCode.UNKNOWN_TOPIC_ID:
         result.error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     elif result.error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
@@ -221,7 +227,7 @@ def encode_produce(
     results: Sequence[tuple[str, ProduceResult]], version: int, end_tags: bytes, throttle_ms: int = 0
 ) -> bytes:
     """Encode the response's body. ``results`` has topic names, with the partitions of a topic side by side."""
-    flexible = is_flexible(ApiKey.PRODUCE, version)
+    flexible = version >= _FLEXIBLE_SINCE
     topics: dict[str, list[bytes]] = {}
     for name, result in results:
         topics.setdefault(name, []).append(_encode_result(result, version, flexible))
@@ -238,15 +244,14 @@ def encode_produce(
 
 
 def _encode_result(result: ProduceResult, version: int, flexible: bool) -> bytes:
-    pieces = [
-        INT32.pack(result.partition),
-        INT16.pack(result.error),
-        INT64.pack(-1 if result.base_offset is None else result.base_offset),
-    ]
-    if version >= 2:
-        pieces.append(INT64.pack(-1 if result.log_append_time_ms is None else result.log_append_time_ms))
-    if version >= 5:
-        pieces.append(INT64.pack(-1 if result.log_start_offset is None else result.log_start_offset))
+    numbers = _RESULT.pack(
+        result.partition,
+        result.error,
+        -1 if result.base_offset is None else result.base_offset,
+        -1 if result.log_append_time_ms is None else result.log_append_time_ms,
+        -1 if result.log_start_offset is None else result.log_start_offset,
+    )
+    pieces = [numbers if version >= 5 else numbers[: -INT64.size] if version >= 2 else numbers[: -2 * INT64.size]]
     if version >= 8:
         pieces += (count(0, flexible), nullable_string(result.message or None, flexible))
     if flexible:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ..batch.markers import Marker, read_marker
-from ..batch.records import SEQUENCE_COUNT, RecordBatch
+from ..batch.records import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT, RecordBatch
 from ..errors import (
     CoordinatorFenced,
     InvalidProducerEpoch,
@@ -22,7 +22,7 @@ from ..errors import (
     OutOfOrderSequence,
     UnknownProducerId,
 )
-from ..model import Offset, ProducerEpoch, ProducerId
+from ..model import Offset, ProducerEpoch, ProducerId, new_tuple
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.txn_index import AbortedTransaction
 from .transactions import Transactions
@@ -178,15 +178,15 @@ class ProducerStateManager:
         self._producers[batch.producer_id] = producer
         self._end = producer.next_offset = batch.next_offset
         aborted = None
-        if batch.is_control:
+        if batch.attributes & CONTROL_BIT:
             aborted = self._end_transaction(batch, producer)
         elif batch.base_sequence is not None:
             last_sequence = batch.last_sequence
             assert last_sequence is not None
-            producer.batches.append(
-                _Stored(batch.base_sequence, last_sequence, batch.base_offset, batch.last_offset, batch.max_timestamp)
-            )
-        if batch.is_transactional and not batch.is_control and batch.record_count:  # compaction leaves empty batches
+            fields = batch.base_sequence, last_sequence, batch.base_offset, batch.last_offset, batch.max_timestamp
+            producer.batches.append(new_tuple(_Stored, fields))
+        # Compaction leaves empty batches.
+        if batch.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT) == TRANSACTIONAL_BIT and batch.record_count:
             self.transactions.begin(batch.producer_id, batch.base_offset)
         self.expire(now_ms)
         return aborted
