@@ -3,31 +3,30 @@
 It is no encryption. It prevents that data sent by a program looks like HTTP to a proxy that does not know WebSockets.
 """
 
-from collections.abc import Callable, Iterator
-from itertools import chain
-from struct import Struct
+from collections.abc import Callable
 
 from ottla.log.environment.chance import Chance
 
 KEY_BYTES = 4
 DRAWN_BYTES = 4096
 """Number of random bytes fetched at once, because each fetch is a system call."""
-_KEY = Struct(f"{KEY_BYTES}s")
 
 
 class Keys:
-    """Source of masking keys: each frame gets a new, unguessable one (RFC 6455, section 5.3).
-
-    ``next()`` returns the next key, four bytes.
-    """
+    """Source of masking keys: each frame gets a new, unguessable one (RFC 6455, section 5.3)."""
 
     def __init__(self, chance: Chance) -> None:
-        self.next: Callable[[], bytes] = chain.from_iterable(_drawn(chance)).__next__
+        self._chance = chance
+        self._drawn = b""
+        self._at = 0
 
-
-def _drawn(chance: Chance) -> Iterator[Iterator[bytes]]:
-    while True:
-        yield chain.from_iterable(_KEY.iter_unpack(chance.token_bytes(DRAWN_BYTES)))
+    def next(self) -> bytes:
+        """Return the next key, four bytes."""
+        at = self._at
+        if at == len(self._drawn):
+            self._drawn, at = self._chance.token_bytes(DRAWN_BYTES), 0
+        self._at = at + KEY_BYTES
+        return self._drawn[at : self._at]
 
 
 def mask_in_python(key: bytes, data: bytearray) -> None:

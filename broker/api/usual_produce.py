@@ -1,7 +1,7 @@
 """The short path of the usual Produce request: one batch for one partition, with acks=all, and without a transaction.
 
 The replica and its log make the same checks as for any request. This path only saves the bookkeeping for several
-partitions and for gates. It words no refusal: a batch that it cannot append is left to produce.py.
+partitions and for gates. produce.py handles all other requests.
 """
 
 from collections.abc import Callable
@@ -38,28 +38,34 @@ def begin_usual(
         or not gate.is_open(replica)
     ):
         return None
-    try:
-        first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
-    except Refused:
-        return None
-    replica.traffic.batches += 1
-    result = ProduceResult(target.topic_id, target.partition, _NO_ERROR, first, log_start)
-    result.log_append_time_ms = time_ms
-    return UsualProduce(manager, request, replica, result, Offset(last + 1))
+    return UsualProduce(manager, request, replica, batch, may_be_forgotten)
 
 
 class UsualProduce(BegunProduce):
-    """A request whose only batch has been appended. It has ``result`` once the high watermark reaches ``end``."""
+    """A request with one batch, which the constructor appends to ``replica``."""
 
     def __init__(
-        self, manager: ReplicaManager, request: ProduceRequest, replica: Replica, result: ProduceResult, end: Offset
+        self,
+        manager: ReplicaManager,
+        request: ProduceRequest,
+        replica: Replica,
+        batch: memoryview,
+        may_be_forgotten: bool,
     ) -> None:
         self._manager = manager
         self._request = request
-        self._result = result
-        self._waits_at: Replica | None = replica
+        self._waits_at: Replica | None = replica  # None once the result counts
         self._asked: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
-        replica.when_committed(end, self)
+        replica.traffic.batches += 1
+        try:
+            first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
+        except Refused as why:
+            replica.traffic.refused_batches += 1
+            self._waits_at, self._result = None, self._refusal(request.partitions[0], why.error, str(why))
+            return
+        self._result = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
+        self._result.log_append_time_ms = time_ms
+        replica.when_committed(Offset(last + 1), self)
 
     @property
     def failed(self) -> bool:

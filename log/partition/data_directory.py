@@ -11,6 +11,7 @@ from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from .producer_state import EXPIRATION_MS
 
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+ADVICE = "repair the disk, then restart the node"
 RECHECK_BYTES = 4 << 20
 RECHECK_SECONDS = 1.0
 FLUSH_LOG_BYTES = 16 << 20
@@ -50,7 +51,7 @@ class DataDirectory:
         """Raise StorageFailed after a failure, and StorageFull if ``size_bytes`` do not fit above the reserve."""
         if self.failed is not None:
             self.on_flush_wanted()  # wakes the flusher, which notices the failure now and not only after a second
-            raise StorageFailed(f"{self.path}: {self.failed}; repair the disk, then restart the node")
+            raise StorageFailed(self._with_advice(self.failed))
         checked_at = self._checked_at
         if checked_at is None or size_bytes > self._room or self._clock.monotonic() - checked_at >= RECHECK_SECONDS:
             self._look(size_bytes)
@@ -91,9 +92,13 @@ class DataDirectory:
         return self._failure(error)
 
     def _failure(self, cause: Exception) -> StorageFailed:
-        failure = StorageFailed(f"{self.path}: {cause}; repair the disk, then restart the node")
+        failure = StorageFailed(self._with_advice(cause))
         self.fail(failure)
         return failure
+
+    def _with_advice(self, cause: Exception) -> str:
+        text = str(cause)
+        return text if text.endswith(ADVICE) else f"{self.path}: {text}; {ADVICE}"
 
     def _look(self, size_bytes: int) -> None:
         free = self._storage.free_bytes(self.path) - self.reserve_bytes

@@ -1,6 +1,7 @@
 """Produce and fetch from a client's point of view, over real logs."""
 
 import asyncio
+import errno
 
 import pytest
 from msgspec.structs import replace
@@ -125,6 +126,21 @@ async def test_a_result_has_the_brokers_time_and_each_batch_is_counted_once(brok
     assert result.log_append_time_ms == broker.clock.now_ms()
     assert produce(broker, b"\0" * 80, topics=(OTHER,)).failed
     assert (replica.traffic.batches, replica.traffic.refused_batches, replica.traffic.messages_in) == (2, 1, 3)
+
+
+async def test_a_failed_write_is_tried_once_and_each_request_names_its_cause_once(broker, monkeypatch):
+    writes = []
+
+    def fail(file, parts):
+        writes.append(parts)
+        raise OSError(errno.EIO, "broken")
+
+    monkeypatch.setattr(type(broker.replica().log._segments.active._file), "append_many", fail)
+    for _ in range(2):
+        result = await result_of(produce(broker, a_batch()))
+        assert result.error is ErrorCode.KAFKA_STORAGE_ERROR
+        assert result.message == "/data/logs: [Errno 5] broken; repair the disk, then restart the node"
+    assert len(writes) == 1
 
 
 async def test_it_is_told_once_and_leaves_nothing_behind(broker):
