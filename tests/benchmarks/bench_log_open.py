@@ -11,14 +11,14 @@ import os
 import resource
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.records import HEADER_SIZE, RecordBatch
 from ottla.log.config import LogConfig
 from ottla.log.environment.clock import SystemClock
-from ottla.log.environment.storage import SystemFile, SystemStorage
+from ottla.log.environment.storage import Buffer, SystemFile, SystemStorage
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment_names import segment_name
@@ -42,10 +42,9 @@ class CountingFile(SystemFile):
 class HollowFile(CountingFile):
     """Writes a batch's header, and leaves a hole where its records would be."""
 
-    def append_many(self, parts: object) -> None:
-        header, records = parts  # type: ignore[misc]
-        self.append(header)
-        self.truncate(self.size() + len(records))
+    def append_many(self, parts: Sequence[Buffer]) -> None:
+        self.append(b"".join(part[:HEADER_SIZE] for part in parts)[:HEADER_SIZE])
+        self.truncate(self.size() + sum(map(len, parts)) - HEADER_SIZE)
 
 
 class CountingStorage(SystemStorage):
