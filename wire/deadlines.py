@@ -9,7 +9,7 @@ SLACK = 64
 
 
 class Deadlines:
-    """A set of timeouts. ``add`` and ``discard`` only change a dict.
+    """A set of timeouts. ``add`` and ``discard`` usually change only a dict.
 
     Timers of the event loop cost more, so there is only one, set for the earliest timeout. When it fires, the timeouts
     that are left are sorted into a heap. Most have been discarded by then.

@@ -130,7 +130,7 @@ class FrameReader:
         self._fragments: bytearray | None = None
         self._fragments_opcode = 0
         self.paused = False
-        self.is_idle = True  # no message is incomplete or waits, and the reader is not paused
+        self.is_idle = True  # no message is incomplete, waiting or being decoded, and there is no pause
 
     # --- where bytes go ----------------------------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ Part: TypeAlias = bytes | bytearray | memoryview | FilePiece
 log = logging.getLogger(__name__)
 
 _ANY_STREAM = (int(socket.AF_INET), int(socket.SOCK_STREAM), 0)
-"""Family, type and protocol for a socket object that only sends. It does not use them."""
+"""Family, type and protocol for a socket object that only sends. Sending ignores these values."""
 _MORE = int(getattr(socket, "MSG_MORE", 0))  # Linux only
 
 

@@ -18,7 +18,7 @@ WAIT_S_MAX = 300.0
 class BegunProduce(ABC):
     """A Produce request whose batches have been appended, or wait at a gate."""
 
-    has_refused = False  # a batch was refused at once
+    has_refused = False  # a partition was refused before its batch reached a gate or a log
     _manager: ReplicaManager
     _request: ProduceRequest
 

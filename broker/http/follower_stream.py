@@ -42,7 +42,7 @@ class FollowerStream:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = math.inf
         self._over = asyncio.Event()
-        self._is_over = False  # the same, for what happens at each record
+        self._is_over = False  # a copy of ``_over`` that is faster to read
         self._farewell = CloseCode.OK
         self._reason = b""
 

@@ -98,7 +98,7 @@ class DataStream:
         self._refused: ErrorResponse | None = None  # the last answer
         self._finished = False
         self._over = asyncio.Event()
-        self._is_over = False  # the same, for what happens at each request
+        self._is_over = False  # a copy of ``_over`` that is faster to read
 
     async def run(self) -> None:
         """Answer requests until the client disconnects or sends an invalid frame."""

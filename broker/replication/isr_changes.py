@@ -21,13 +21,13 @@ from .replica_manager import ReplicaManager
 log = structlog.get_logger(__name__)
 
 CHECK_INTERVAL_S = 0.1
-"""How often the ISR of each led partition is checked, if they are few."""
+"""How often the ISR of each led partition is checked, if they are few and one lacks a replica."""
 CHECKS_IN_LAG = 10
-"""While all replicas are in sync, none can join. Then this many checks within the longest lag are enough."""
+"""Number of checks per ``replica.lag.time.max.ms`` while all replicas are in sync, so that none can join."""
 CHECKED_AT_ONCE = 1_000
 """Number of partitions that are checked in each interval. Thousands at once would block the node."""
 IDLE_S = 1.0
-"""How often a broker that leads nothing checks whether it leads now; ``roles_changed`` wakes it sooner."""
+"""The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""
 
 
 class IsrKeeper:

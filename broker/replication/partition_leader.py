@@ -180,7 +180,7 @@ class PartitionLeader:
     def _is_complete(self, now_s: float) -> bool:
         """Return whether all replicas are in sync, and all followers were just heard at the end of the log.
 
-        That is the usual state of nearly all partitions, and a broker checks thousands of them ten times a second.
+        That is the usual state of nearly all partitions, and a broker checks thousands of them again and again.
         """
         if len(self.isr.committed) <= len(self.followers):
             return False

@@ -94,7 +94,7 @@ class ReplicaSession:
         self._by_replica: dict[Replica, Entry] = {}
         self._by_number: dict[int, Entry] = {}
         self.ready: dict[TopicIdPartition, None] = {}
-        self._advanced: dict[TopicIdPartition, None] = {}  # these may have news without data, which wake nobody
+        self._advanced: dict[TopicIdPartition, None] = {}  # the follower may not know their offsets
         self._errors: dict[TopicIdPartition, FetchResult] = {}
         self._numbers = PartitionNumbers()
         self._on_ready: Callable[[], None] = lambda: None
@@ -182,7 +182,7 @@ class ReplicaSession:
             self.ready[entry.key] = None
         elif self.ready:
             self.ready.pop(entry.key, None)
-        self._advanced[entry.key] = None  # also the follower of an idle partition must learn what it was not told
+        self._advanced[entry.key] = None  # the next answer has its high watermark and log start, if they are new
 
     def _refuse(self, key: TopicIdPartition, result: FetchResult) -> None:
         """Drop the partition from the session and send an error. The follower must name the partition again."""

@@ -1,7 +1,7 @@
 """Keeps those parts of libraries that a node never uses out of the process of `ottla start`.
 
 That saves a tenth of a second and 7 MB. It changes the libraries' defaults for the whole process, so a program that
-embeds a node must not use this module. A library that is already imported stays as it is.
+embeds a node must not use this module. A package that is already imported is not hidden.
 """
 
 import mimetypes

@@ -177,7 +177,7 @@ class RecordBatch:
     def stamped(self, base_offset: Offset, leader_epoch: LeaderEpoch) -> tuple[bytes, Buffer]:
         """Return the whole batch in two parts, with this base offset and leader epoch, and update this object's fields.
 
-        The CRC does not cover the two.
+        The CRC does not cover the base offset and the leader epoch.
         """
         self.base_offset, self.leader_epoch = base_offset, leader_epoch
         last_offset: Any = base_offset + self.last_offset_delta  # Offset() would be two more calls for each batch

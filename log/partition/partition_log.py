@@ -161,8 +161,8 @@ class PartitionLog(LogWriter):
     def abandon_swap(self, new: Segment) -> None:
         """End a prepared swap whose directory cannot be synced. The caller then tries to delete the files of ``new``.
 
-        The next start may still find them and finish the swap. So the next truncation or swap first deletes them for
-        good, and waits for one sync of the directory.
+        The next start may still find the files and finish the swap. So the next truncation or swap first deletes
+        the files for good, and waits for one sync of the directory.
         """
         self._swap.abandon(new)
 

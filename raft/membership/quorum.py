@@ -22,7 +22,7 @@ from ottla.log.environment.storage import Storage
 from ..consensus.applied_index import AppliedIndex
 from ..consensus.engine import SafeSyncObj
 from ..consensus.group_commit import GroupCommit, RunBlocking
-from ..consensus.open_proposals import OpenProposals
+from ..consensus.open_proposals import PROPOSALS_MAX as PROPOSALS_MAX, OpenProposals
 from ..consensus.proposals import (
     Outcome as Outcome,
     Proposal as Proposal,

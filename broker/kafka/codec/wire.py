@@ -109,7 +109,7 @@ class Cursor:
 
 def uvarint(value: int) -> bytes:
     """Encode a non-negative number as a varint."""
-    if value < 0x80:
+    if 0 <= value < 0x80:
         return _ONE_BYTE[value]
     encoded = bytearray()
     while value >= 0x80:
