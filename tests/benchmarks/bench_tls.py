@@ -41,6 +41,10 @@ async def secure(cluster: Cluster) -> tuple[Path, float]:
                 await asyncio.sleep(0.02)
         seconds = time.perf_counter() - started
         await client.admin.set_security_mode("on")
+    for node in cluster:  # nodes of one machine would keep the plain streams that they have
+        await node.stop()
+        await node.start()
+        await node.until_ready()
     return ca, seconds
 
 
@@ -99,6 +103,7 @@ async def main() -> None:
             (Path(directory) / name).mkdir()
         key = Path(directory) / "cluster.key"
         key.write_bytes(SECRET)
+        key.chmod(0o600)
         async with (
             Cluster(Path(directory) / "plain", 3, kafka=True) as plain,
             Cluster(Path(directory) / "tls", 3, "--secret-file", str(key), kafka=True) as private,
