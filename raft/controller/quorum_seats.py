@@ -20,6 +20,9 @@ VOTERS_LEVEL = 2
 QUORUM_VOTERS = "quorum.voters"
 QUORUM_REPLACE_MS = "quorum.replace.ms"
 CHANGE_TIMEOUT_S = 10.0
+CALM_AFTER_S = 2.0
+CALM_LOOK_S = 1.0
+"""If the metadata has not changed and no step was due for CALM_AFTER_S, the voters are checked only this often."""
 
 
 class VotersPort(Protocol):
@@ -66,6 +69,8 @@ class QuorumSeats:
         self._slow = SlowLearners()
         self._changing: asyncio.Task[None] | None = None
         self._said = ""
+        self._calm_in: MetadataImage | None = None  # the image in which no step has been due ...
+        self._calm_since = self._looked_at = 0.0  # ... since this time
 
     def wants(self, node_id: int) -> bool:
         """Return whether a node should get the quorum's log."""
@@ -74,6 +79,7 @@ class QuorumSeats:
     def clear(self) -> None:
         """Forget the learners, because this node becomes or stops being the controller."""
         self._learners, self._slow = {}, SlowLearners()
+        self._calm_in = None
         if self._changing is not None:
             self._changing.cancel()
 
@@ -81,7 +87,15 @@ class QuorumSeats:
         """Take the next step if one is due and none is under way."""
         if self._changing is not None and not self._changing.done():
             return
+        is_calm = image is self._calm_in and self._looked_at - self._calm_since >= CALM_AFTER_S
+        if is_calm and now - self._looked_at < CALM_LOOK_S:
+            return
         step = self._next(image, sessions, levels, now)
+        self._looked_at = now
+        if step != Step({}):
+            self._calm_in = None
+        elif image is not self._calm_in:
+            self._calm_in, self._calm_since = image, now
         if step.learners != self._learners:
             self._learners = step.learners
             self._quorum.teach(step.learners)

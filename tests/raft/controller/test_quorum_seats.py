@@ -1,0 +1,35 @@
+"""How often the controller checks the quorum's voters."""
+
+from types import SimpleNamespace
+
+from msgspec.structs import replace
+
+from ottla.raft.controller.quorum_keeper import Step, Wish
+from ottla.raft.controller.quorum_seats import CALM_AFTER_S, CALM_LOOK_S, QuorumSeats
+from ottla.raft.metadata.image import empty_image
+
+PASS_S = 0.25
+
+
+def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step_is_due() -> None:
+    seats, looks, step = QuorumSeats(SimpleNamespace(hand_over=lambda: None), Wish()), [], Step({})
+    seats._next = lambda image, sessions, levels, now: looks.append(now) or step
+    image, now = empty_image(), 0.0
+
+    def passes(seconds: float) -> int:
+        """Return the number of checks in so many seconds."""
+        nonlocal now
+        looks.clear()
+        for _ in range(int(seconds / PASS_S)):
+            seats.look(image, None, None, now)
+            now += PASS_S
+        return len(looks)
+
+    assert passes(CALM_AFTER_S) == CALM_AFTER_S / PASS_S
+    assert passes(10 * CALM_LOOK_S + PASS_S) == 11
+    image = replace(image, index=1)
+    assert passes(PASS_S) == 1
+    passes(10)
+    step = Step({}, hands_over=True)
+    passes(CALM_LOOK_S)
+    assert passes(10) == 10 / PASS_S
