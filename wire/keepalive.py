@@ -25,7 +25,14 @@ class Keepalive:
 
     def stop(self) -> None:
         """Stop pinging."""
+        self._pinged_at_s = None
         self._timer.cancel()
+
+    def answered(self) -> None:
+        """Note a pong. The timer need not wake the process any more to look for it."""
+        if self._pinged_at_s is not None:
+            self.stop()
+            self._timer = self._loop.call_later(self._interval_s, self._look)
 
     def _look(self) -> None:
         now_s = self._loop.time()

@@ -284,6 +284,8 @@ class Stream(asyncio.BufferedProtocol):
         elif opcode == Opcode.PING and not self.closed and self.writable:
             # A peer that does not read gets no pongs, because they would pile up.
             self._write(Opcode.PONG, (payload,))
+        elif opcode == Opcode.PONG and self._keepalive is not None:
+            self._keepalive.answered()
         elif opcode == Opcode.CLOSE:
             self._take_farewell(payload)
 

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from ottla.wire.deadlines import Deadlines
 from ottla.wire.frames import Payload
 from ottla.wire.stream import Stream, StreamEnded
 
@@ -32,11 +34,13 @@ class AskingLink(Generic[AskT, AnswerT]):
         other: str,
     ) -> None:
         self._stream = stream
+        self._loop = asyncio.get_running_loop()
         self._encode = encode
         self._decode = decode
         self._other = other
         self._waiting: dict[int, asyncio.Future[AnswerT]] = {}
         self._number = 0
+        self._deadlines = Deadlines()
         self.closed = False
         stream.deliver(self._take, self._ended)
 
@@ -44,15 +48,16 @@ class AskingLink(Generic[AskT, AnswerT]):
         """Send a question and return its answer. Raises LinkLost."""
         self._number += 1
         number = self._number
-        future: asyncio.Future[AnswerT] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[AnswerT] = self._loop.create_future()
         self._waiting[number] = future
+        deadline = self._deadlines.add(ANSWER_TIMEOUT_S, partial(_expire, future))
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                await self._stream.send_bytes(self._encode(number, question))
-                return await future
+            self._stream.send(self._encode(number, question))
+            return await future
         except (StreamEnded, TimeoutError) as error:
             raise LinkLost(f"{self._other} does not answer: {error or type(error).__name__}") from error
         finally:
+            self._deadlines.discard(deadline)
             self._waiting.pop(number, None)
 
     def _take(self, frame: Payload) -> None:
@@ -75,6 +80,11 @@ class AskingLink(Generic[AskT, AnswerT]):
         """Fail the open questions with LinkLost, and close the stream."""
         self._ended()
         hang_up(self._stream)
+
+
+def _expire(answer: asyncio.Future[Any]) -> None:
+    if not answer.done():
+        answer.set_exception(TimeoutError())
 
 
 def hang_up(stream: Stream) -> None:

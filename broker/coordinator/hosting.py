@@ -45,6 +45,7 @@ class Hosting(ABC, Generic[HostedT]):
         self._loading: dict[int, asyncio.Task[None]] = {}
         self._creating: asyncio.Task[None] | None = None
         self._finishing = False
+        self._is_needed = asyncio.Event()  # ``run`` waits for it until the internal topic exists
 
     @abstractmethod
     def _host(self, replica: Replica) -> HostedT:
@@ -150,6 +151,7 @@ class Hosting(ABC, Generic[HostedT]):
     def roles_changed(self) -> None:
         """Load or unload shards after a newer image was applied."""
         if self.topic is not None or self._shards:
+            self._is_needed.set()
             self.look()
 
     def look(self) -> None:
@@ -165,6 +167,9 @@ class Hosting(ABC, Generic[HostedT]):
         """Load, unload and sweep shards until cancelled."""
         sweep_at_s = self.clock.monotonic() + self._sweep_s
         while True:
+            if self.topic is None and not self._shards:
+                self._is_needed.clear()
+                await self._is_needed.wait()
             await asyncio.sleep(LOOK_S)
             self.look()
             if self.clock.monotonic() >= sweep_at_s:

@@ -80,6 +80,7 @@ class KafkaDoor:
         self._metrics = metrics
         self._inflight = inflight
         self._connections: dict[Connection, None] = {}
+        self._is_connected = asyncio.Event()  # the sweep waits for it while there is no connection
         self._polls = LongPolls()
         self._last_closed: asyncio.Future[None] | None = None  # resolved when the last connection closes
         self._partial_bytes = 0
@@ -180,6 +181,9 @@ class KafkaDoor:
     async def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
+            if not self._connections:
+                self._is_connected.clear()
+                await self._is_connected.wait()
             await asyncio.sleep(SWEEP_S)
             now_s = loop.time()
             for connection in [each for each in self._connections if self._is_late(each, now_s) and not each.busy]:
@@ -245,6 +249,7 @@ class KafkaDoor:
             connection.turn_away(min(over_s, TURNED_AWAY_S_MAX))
         self._metrics.connections.labels(kind="kafka").inc()
         self._connections[connection] = None
+        self._is_connected.set()
         return True
 
     def _is_full_of_tls(self) -> bool:

@@ -54,6 +54,9 @@ class IsrKeeper:
         try:
             while True:
                 self._wake.clear()
+                if not self._manager.image.topics:
+                    await self._wake.wait()
+                    continue
                 led, is_whole = self._manager.led, True
                 for start in range(0, len(led), CHECKED_AT_ONCE):
                     if start:

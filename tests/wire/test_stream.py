@@ -295,3 +295,5 @@ async def test_a_peer_that_answers_pings_is_kept() -> None:
             await asyncio.sleep(0.001)
         end.hear((Opcode.PONG, b""))
     assert not end.transport.aborted
+    await asyncio.wait_for(end.stream.ended(), 10)
+    assert len(end.said()) == 4, "a peer that has answered is pinged again, and left if it is silent then"

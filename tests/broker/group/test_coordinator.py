@@ -236,6 +236,24 @@ async def test_groups_that_could_not_be_read_are_read_again(
     await fresh.coordinator.stop()
 
 
+async def test_the_regular_checks_begin_when_the_internal_topic_exists(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hosting, "LOOK_S", 0.0)
+    quorum = SmallQuorum(A, B, C)
+    here = Coordinating(quorum, OneBroker(quorum))
+    await here.broker.start()
+    looks: asyncio.Queue[None] = asyncio.Queue()
+    monkeypatch.setattr(here.coordinator, "look", lambda: looks.put_nowait(None))
+    running = asyncio.create_task(here.coordinator.run())
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert looks.empty()
+    quorum.create(here.coordinator.topic_name, GROUPS, A, B, C)
+    await here.see()
+    for _ in range(3):
+        await asyncio.wait_for(looks.get(), 10)
+    running.cancel()
+
+
 async def test_a_commit_that_nobody_follows_is_given_up(here: Coordinating) -> None:
     shard = await here.loaded()
     shard._commit_timeout_s = 0.0

@@ -59,6 +59,16 @@ async def test_who_waits_for_an_answer_is_not_idle(tmp_path: Path, monkeypatch: 
     assert not busy.ended.is_set()
 
 
+async def test_the_sweep_begins_with_the_first_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
+    door, idle = door_of(tmp_path), Silent(False)
+    sweeping = asyncio.create_task(door._sweep())
+    await asyncio.sleep(0)
+    assert door.opened(idle)  # type: ignore[arg-type]
+    await asyncio.wait_for(idle.ended.wait(), 10)
+    sweeping.cancel()
+
+
 async def test_who_must_log_in_and_does_not_is_hung_up_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
     door, late, early = door_of(tmp_path), Silent(False), Silent(False)
