@@ -58,8 +58,10 @@ def _check_intervals(settings: Settings) -> None:
     """Check intervals and timeouts that must be in a certain order. Raises ConfigError."""
     if settings.raft_election_max_ms <= settings.raft_election_min_ms:
         raise ConfigError("raft.election.max.ms must be above raft.election.min.ms.")
-    if settings.raft_heartbeat_ms >= settings.raft_election_min_ms:
-        raise ConfigError("raft.heartbeat.ms must be below raft.election.min.ms, or followers depose healthy leaders.")
+    if 3 * settings.raft_heartbeat_ms >= settings.raft_election_min_ms:  # PySyncObj asserts this
+        raise ConfigError(
+            "raft.heartbeat.ms must be below a third of raft.election.min.ms, or followers depose healthy leaders."
+        )
     if settings.broker_heartbeat_interval_ms >= settings.broker_session_timeout_ms:
         raise ConfigError("broker.heartbeat.interval.ms must be below broker.session.timeout.ms.")
     if settings.group_consumer_heartbeat_interval_ms >= settings.group_consumer_session_timeout_ms:

@@ -43,6 +43,7 @@ def test_variables_of_the_command_line_are_not_the_nodes():
         ({"flags": {"default.replication.factor": 8}}, "default.replication.factor is 8"),
         ({"flags": {"raft.election.min.ms": 1000}}, "raft.election.max.ms"),
         ({"flags": {"raft.heartbeat.ms": 500}}, "raft.heartbeat.ms"),
+        ({"flags": {"raft.heartbeat.ms": 200, "raft.election.min.ms": 600}}, "a third of raft.election.min.ms"),
         ({"flags": {"broker.session.timeout.ms": 200}}, "broker.session.timeout.ms"),
         ({"flags": {"log.level": "loud"}}, "log.level is 'loud'"),
         ({"flags": {"join": ",".join(f"h{n}:1" for n in range(8))}}, "more than 7"),
