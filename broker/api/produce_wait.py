@@ -1,4 +1,4 @@
-"""How a Produce request waits for its response, whatever the number of its partitions."""
+"""The base class of Produce requests that wait for their responses, on the short and on the general path."""
 
 import asyncio
 from abc import ABC, abstractmethod

@@ -21,7 +21,7 @@ from .replica_manager import ReplicaManager
 log = structlog.get_logger(__name__)
 
 CHECK_INTERVAL_S = 0.1
-"""How often the ISR of each led partition is checked, if they are few and one lacks a replica."""
+"""The pause between two checks while an ISR lacks a replica or is changing."""
 CHECKS_IN_LAG = 10
 """Number of checks per ``replica.lag.time.max.ms`` while all replicas are in sync, so that none can join."""
 CHECKED_AT_ONCE = 1_000

@@ -1,4 +1,4 @@
-"""How often a leader checks its in-sync replicas."""
+"""A leader checks its in-sync replicas less often while all replicas are in sync."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""How often the controller checks the quorum's voters."""
+"""The controller checks the quorum's voters less often while nothing changes."""
 
 from types import SimpleNamespace
 
