@@ -26,7 +26,7 @@ from .frames import (
 )
 from .keepalive import Keepalive
 from .masks import Keys, apply_mask
-from .passing_on import Part, write_parts
+from .passing_on import Part, PartWriter
 from .tls import server_certificate
 
 CLOSE_WAIT_S = 1.0
@@ -85,6 +85,7 @@ class Stream(asyncio.BufferedProtocol):
         on_lost: Callable[[], None] = lambda: None,
     ) -> None:
         self._transport: Final = transport
+        self._parts = PartWriter(transport)
         self._http = http
         self._keys = Keys(mask) if mask is not None else None
         self._on_lost = on_lost
@@ -167,7 +168,7 @@ class Stream(asyncio.BufferedProtocol):
         if size <= JOIN_BYTES_MAX:
             self._transport.write(b"".join((head, *parts)))
         else:
-            write_parts(self._transport, (head, *parts))
+            self._parts.write((head, *parts))
 
     def pause_writing(self) -> None:
         """Called by the transport when its write buffer is full."""

@@ -1,9 +1,11 @@
 """Passes each typed request to its handler. Both listeners, HTTP and Kafka, call only this module."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from ottla.log.environment.file_piece import Content
+from ottla.log.model import TopicId
 from ottla.protocol.backup.requests import BackupRequest
 from ottla.protocol.clients import ClientMetricsRequest, ClientMetricsResponse, ListClientsRequest
 from ottla.protocol.error_codes import ErrorCode
@@ -54,6 +56,7 @@ from ..observability.topic_traffic import STEP_S, History
 from ..quota.meter import Meter
 from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.security_log import SecurityLog
 from .backup.api import BackupApi
 from .batch_gate import BatchGate
@@ -77,12 +80,14 @@ from .security.api import SecurityApi
 from .topics import TopicsApi
 from .transaction_gate import TransactionGate
 from .transactions import TransactionsApi
+from .usual_fetch import Found, Wanted, read_usual
 from .usual_produce import begin_usual
 
 if TYPE_CHECKING:
     from ..observability.client_metrics import ClientMetrics
 
 Answer = tuple[Response, Sequence[Content]]
+_SIZE = itemgetter(-1)  # of a Found
 
 
 class Api:
@@ -175,6 +180,15 @@ class Api:
         pending.append(batches)
         return pending
 
+    def begin_usual_produce(
+        self, request: ProduceRequest, batch: memoryview, *, may_be_forgotten: bool
+    ) -> BegunProduce | None:
+        """Do the same as ``begin_produce`` if the request is usual. Otherwise do nothing, and return None."""
+        usual = begin_usual(self._manager, self._gate, request, batch, may_be_forgotten)
+        if usual is not None:
+            self._metrics.bytes_in += len(batch)
+        return usual
+
     def when_produced(self, pending: BegunProduce, tell: Callable[[ProduceResponse], None]) -> None:
         """Call ``tell`` with the response once it is known; see ``BegunProduce.when_done``."""
         started_s = self._manager.clock.monotonic()
@@ -192,6 +206,17 @@ class Api:
             return await pending.response(self._deadlines)
         finally:
             self._metrics.answered("produce", self._manager.clock.monotonic() - started_s)
+
+    def read_usual(
+        self, topic_id: TopicId, wanted: Iterable[Wanted], max_bytes: int, min_bytes: int, committed: bool
+    ) -> list[Found] | None:
+        """Answer a usual fetch at once. Otherwise do nothing, and return None."""
+        started_s = self.now_s()
+        found = read_usual(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)
+        if found is not None:
+            self._metrics.bytes_to_consumers += sum(map(_SIZE, found))
+            self._metrics.answered("fetch", self.now_s() - started_s)
+        return found
 
     async def fetch(self, request: FetchRequest, polls: LongPolls) -> tuple[FetchResponse, Sequence[Content]]:
         """Return results and batches in the request's order. ``polls`` belongs to the listener."""

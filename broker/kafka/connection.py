@@ -3,37 +3,40 @@
 Produce requests are started as they arrive. So a client's batches are appended in order, and wait for their replicas at
 the same time. All other requests wait for the earlier ones, as in Kafka, where a connection has one request at a time:
 a client may rely on a commit being complete before its next request is handled.
+
+A task answers the requests. The usual Fetch and Produce requests need none (usual_requests.py). A request takes their
+short path only if no request on the general path is before it.
 """
 
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from itertools import islice
 from typing import Protocol, cast
 
 import structlog
 
 from ottla.raft.metadata.image import KAFKA
-from ottla.wire.passing_on import write_parts
 from ottla.wire.tls import certified_user, has_tls
-from ottla.wire.traffic import sent_bytes
 
-from ..concurrency.watchdog import Watchdog
+from ..api.produce_wait import BegunProduce
 from ..security.accounts import certified_login
 from .caller import Caller, Hangup, LastAnswer, Parts, Postponed
 from .codec.frames import SMALLEST_REQUEST, FrameReader, SpokeHttp
 from .codec.header import Header, read_header
-from .codec.wire import INT32, Malformed
+from .codec.wire import Malformed
 from .limits import Limits
+from .responses import ResponseWriter
 from .versions import OF_LOGINS, ApiKey
 
 log = structlog.get_logger(__name__)
 
-JOINED_BYTES_MAX = 16 << 10
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""
-_PRODUCE = ApiKey.PRODUCE
+_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
+_NO_FRAME = memoryview(b"")
 BARE_TOKEN = Header(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
 WRONG_DOOR = (
@@ -45,6 +48,14 @@ WRONG_DOOR = (
 
 class Requests(Protocol):
     """The listener's methods that a connection uses."""
+
+    def begin_usual_produce(
+        self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
+    ) -> BegunProduce | None:
+        """Append the batch of a usual request, whose response ``tell`` gets. Otherwise return None. Raises Hangup."""
+
+    def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
+        """Return the response to a usual request that need not wait. Otherwise return None. Raises Hangup."""
 
     def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
         """Append the batches at once. Returns None if the client wants no response.
@@ -82,18 +93,23 @@ class Requests(Protocol):
 
 
 class _Request:
-    __slots__ = ("answer", "begun", "frame", "header", "is_pipelined")
+    __slots__ = ("answer", "begun", "frame", "header", "is_pipelined", "parts", "size", "usual")
 
     def __init__(self, header: Header, frame: memoryview) -> None:
         self.header = header
         self.frame = frame
+        self.size = len(frame)
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.answer: Awaitable[Parts | None] | None = None
+        self.usual: BegunProduce | None = None  # on the short path
+        self.parts: Parts | None = None  # the response there, once it is known
 
 
 class Connection(asyncio.BufferedProtocol):
     """One client's connection. The listener closes it at ``deadline_s``, which every request moves."""
+
+    _writer: ResponseWriter  # once the connection is made
 
     def __init__(self, door: Requests, limits: Limits, shared: bytearray, listener: str = KAFKA) -> None:
         self._door = door
@@ -108,9 +124,8 @@ class Connection(asyncio.BufferedProtocol):
         self._holding: asyncio.Task[None] | None = None
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
-        self._drained: asyncio.Future[None] | None = None
-        self._watchdog = Watchdog(limits.frame_timeout_s, self._stuck, lambda: sent_bytes(self._transport))
         self._finishing = False  # reads no more requests, and answers those it has
+        self._said_goodbye = False
         self._closing = False
         self.caller = Caller("", "", listener)
         self.requests = 0  # so far
@@ -122,6 +137,7 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection with the listener."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
+        self._writer = ResponseWriter(self._transport, self._limits.frame_timeout_s, self._door.unsent, self._stuck)
         hosts = _host(transport, "peername"), _host(transport, "sockname")
         self.caller = Caller(*hosts, self.caller.listener, has_tls=has_tls(transport))
         self.caller.certified = certified_login(certified_user(transport))
@@ -134,10 +150,8 @@ class Connection(asyncio.BufferedProtocol):
         self._closing = True
         self._door.closed(self)
         self._hold(0)
-        self._watchdog.stop()
+        self._writer.close()
         self._unmute()
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
         for task in (self._serving, self._holding):
             if task is not None:
                 task.cancel()
@@ -162,6 +176,9 @@ class Connection(asyncio.BufferedProtocol):
         except (Malformed, Hangup) as error:
             self._refuse(error)
             return
+        except Exception:
+            self._fail()
+            return
         self._set_deadline(bool(frames), was_between)
 
     def _set_deadline(self, came: bool, was_between: bool) -> None:
@@ -178,13 +195,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         """Stop sending responses, since the client does not read them."""
-        self._drained = self._loop.create_future()
+        self._writer.pause()
 
     def resume_writing(self) -> None:
         """Continue to send responses."""
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
-        self._drained = None
+        self._writer.resume()
+        self._note_activity()
+        self._loop.call_soon(self._go_on)  # not now, because the transport is still writing
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -196,8 +213,8 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def busy(self) -> bool:
-        """Whether a request waits for its response."""
-        return bool(self._queue)
+        """Whether a request waits for its response, or the client is reading one."""
+        return bool(self._queue or self._writer.unread_bytes)
 
     def _hold(self, size: int) -> bool:
         change, self._held = size - self._held, size
@@ -213,20 +230,58 @@ class Connection(asyncio.BufferedProtocol):
         self._reader.bytes_min = 0 if sasl is not None and sasl.has_bare_tokens else SMALLEST_REQUEST
 
     def _receive(self, frame: memoryview) -> None:
-        is_bare = self.caller.sasl is not None and self.caller.sasl.has_bare_tokens
-        header = BARE_TOKEN if is_bare else read_header(frame)
-        request = _Request(header, frame)
-        self._queue.append(request)
+        caller, queue = self.caller, self._queue
+        header = BARE_TOKEN if caller.sasl is not None and caller.sasl.has_bare_tokens else read_header(frame)
         self.requests += 1
-        self._queued_bytes += len(frame)
-        has_room = self._door.taken(len(frame))
-        if request.is_pipelined:
+        is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
+        if is_next_fetch and (parts := self._door.answer_usual_fetch(caller, header, frame)) is not None:
+            self._writer.write(parts)
+            return
+        request = _Request(header, frame)
+        may_be_usual = not queue or (queue[-1].usual is not None and len(queue) < self._limits.requests)
+        queue.append(request)
+        self._queued_bytes += request.size
+        has_room = self._door.taken(request.size)
+        if request.is_pipelined and not (may_be_usual and self._begin_usual(request)):
             self._begin_produces()
         if not has_room and self._holding is None:
             self._holding = self._loop.create_task(self._door.room())
             self._holding.add_done_callback(self._has_room)
         self._pause_or_resume()
-        if self._serving is None:
+        if request.usual is None:
+            self._go_on()
+
+    def _begin_usual(self, request: _Request) -> bool:
+        """Start a produce request on the short path. Returns False if it needs the general one."""
+        tell = partial(self._told, request)
+        request.usual = self._door.begin_usual_produce(self.caller, request.header, request.frame, tell)
+        if request.usual is None:
+            return False
+        request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
+        return True
+
+    def _told(self, request: _Request, parts: Parts) -> None:
+        """Send the response to a usual produce request, now or in its turn."""
+        request.parts = parts
+        try:
+            self._go_on()
+        except Exception:  # the replica that reports the commit has other requests to answer
+            self._fail()
+
+    def _go_on(self) -> None:
+        """Send the known responses at the front of the queue, and start the task if the next request needs it."""
+        if self._serving is not None or self._closing:
+            return
+        queue, writer = self._queue, self._writer
+        while queue and (parts := queue[0].parts) is not None and not writer.unread_bytes:
+            writer.write(parts)
+            self._answered(queue.popleft())
+        if self._paused:
+            self._pause_or_resume()
+        if not queue:
+            if self._finishing:
+                self._say_goodbye()
+        elif queue[0].usual is None and not writer.unread_bytes:
             self._serving = self._loop.create_task(self._serve())
             self._serving.add_done_callback(self._served)
 
@@ -244,39 +299,38 @@ class Connection(asyncio.BufferedProtocol):
                     return
 
     async def _serve(self) -> None:
-        """Answer requests until the queue is empty."""
+        """Answer requests until the queue is empty, or the client does not read."""
         try:
-            while self._queue and not self._closing:
+            while self._queue and not self._closing and not self._writer.unread_bytes:
+                self._begin_produces()
                 request = self._queue[0]
                 parts = await self._answer(request)
                 if self.caller.sasl is not None and request.header.key in OF_LOGINS:
                     self._limit_requests()
-                if parts is not None:
-                    await self._send(parts)
+                if parts is not None and not self._closing:
+                    self._writer.write(parts)
                 self._answered(self._queue.popleft())
-                if self._queue:
-                    self._begin_produces()
                 self._pause_or_resume()
         except LastAnswer as last:
-            await self._send(last.parts)
+            self._writer.write(last.parts)
             self._drop_queue()
             self.finish()
             self.deadline_s = self._loop.time() + self._limits.first_s
         except (Malformed, Hangup) as error:
             self._refuse(error)
         except Exception:
-            log.exception("kafka.request.failed", api=self._queue[0].header.key.name if self._queue else None)
-            self._abort()
+            self._fail()
 
     def _served(self, task: asyncio.Task[None]) -> None:
         self._serving = None
         if self._closing:
             self._drop_queue()
-        elif self._queue:  # a request arrived after the loop had ended
-            self._serving = self._loop.create_task(self._serve())
-            self._serving.add_done_callback(self._served)
-        elif self._finishing:
-            self._say_goodbye()
+        else:
+            self._go_on()
+
+    def _fail(self) -> None:
+        log.exception("kafka.request.failed", api=self._queue[0].header.key.name if self._queue else None)
+        self._abort()
 
     async def _answer(self, request: _Request) -> Parts | None:
         if request.begun:
@@ -284,14 +338,22 @@ class Connection(asyncio.BufferedProtocol):
         return await self._door.answer(self.caller, request.header, request.frame)
 
     def _answered(self, request: _Request) -> None:
-        self._queued_bytes -= len(request.frame)
-        self._door.given(len(request.frame))
+        self._queued_bytes -= request.size
+        self._door.given(request.size)
+        self._note_activity()
+
+    def _note_activity(self) -> None:
+        """Let the idle time begin anew, unless a request is arriving or the connection is ending."""
+        if self._reader.between_requests and not self._finishing:
+            self.deadline_s = self._loop.time() + self._limits.idle_s
 
     def _drop_queue(self) -> None:
         while self._queue:
             request = self._queue.popleft()
             self._answered(request)
-            if isinstance(request.answer, Coroutine):
+            if request.usual is not None:
+                request.usual.forget()
+            elif isinstance(request.answer, Coroutine):
                 request.answer.close()
 
     # --- flow control ------------------------------------------------------------------------------------------------
@@ -335,27 +397,6 @@ class Connection(asyncio.BufferedProtocol):
         self._holding = None
         self._pause_or_resume()
 
-    async def _send(self, parts: Parts) -> None:
-        transport = self._transport
-        if self._closing or transport is None:
-            return
-        sized = sum(map(len, parts))
-        length, message = INT32.pack(sized), cast(list[bytes], parts)  # pieces of files come later in a long one
-        if sized <= JOINED_BYTES_MAX:
-            transport.write(b"".join((length, *message)))
-        else:
-            write_parts(transport, (length + message[0], *message[1:]))
-        if self._reader.between_requests:
-            self.deadline_s = self._loop.time() + self._limits.idle_s
-        if self._drained is not None:
-            self._watchdog.guard()
-            self._door.unsent(sized)
-            try:
-                await self._drained  # meanwhile no request of this client is read or answered
-            finally:
-                self._watchdog.rest()
-                self._door.unsent(-sized)
-
     def _stuck(self) -> None:
         log.warning("kafka.stuck", client=self.caller.client_id, host=self.caller.host)
         self._abort()
@@ -369,13 +410,13 @@ class Connection(asyncio.BufferedProtocol):
         self._finishing = True
         self._hold(0)
         self._pause_or_resume()
-        if self._serving is None:
-            self._say_goodbye()
+        self._go_on()
 
     def _say_goodbye(self) -> None:
         """End this side of the connection after the last response. The client reads all of it and then closes."""
-        if self._transport is None:
+        if self._transport is None or self._said_goodbye:
             return
+        self._said_goodbye = True
         if self._transport.can_write_eof():
             self._transport.write_eof()
         else:

@@ -19,6 +19,7 @@ from ottla.raft.metadata.security.quotas import REQUESTS
 from ottla.wire.port import Port
 
 from ..api.fetch import LongPolls
+from ..api.produce_wait import BegunProduce
 from ..config import Settings
 from ..http.streams import InflightBudget
 from ..observability.connected_clients import OpenConnection
@@ -40,6 +41,7 @@ from .logins import Logins
 from .produce import begin_produce
 from .router import answer_cold, answer_too_large, read_body
 from .throttling import OF_MEMBERS, charge, timed
+from .usual_requests import answer_usual_fetch, begin_usual_produce
 from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
 from .view import BrokerView
 
@@ -47,7 +49,7 @@ log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
-_FETCH = ApiKey.FETCH
+_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
 SWEEP_S = 1.0
 """Interval of the search for connections whose time limit has passed."""
 TURNED_AWAY_S_MAX = 1.0
@@ -292,11 +294,40 @@ class KafkaDoor:
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
+    def begin_usual_produce(
+        self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
+    ) -> BegunProduce | None:
+        """Append the batch of a usual produce request; ``tell`` gets the response. Returns None for other requests."""
+        view = self._view_for_short_path(caller, header)
+        return None if view is None else begin_usual_produce(view, caller, header, frame, tell)
+
+    def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
+        """Return the response to a usual fetch that need not wait. Returns None for other requests."""
+        view = self._view_for_short_path(caller, header) if len(frame) <= self._small_bytes_max else None
+        return None if view is None else answer_usual_fetch(view, caller, header, frame, self._room_for_records())
+
+    def _view_for_short_path(self, caller: Caller, header: Header) -> BrokerView | None:
+        """Return None if the request needs the general path, because of quotas or a missing login. Raises Hangup."""
+        assert self._served is not None
+        view = self._served.view
+        if view.api.meter.is_set:
+            return None
+        caller.client_id = header.client_id or caller.client_id
+        if self.must_log_in or self._is_trial or caller.sasl is not None:
+            if caller.login is None:
+                return None  # the general path notes this, once
+            self._check(caller, header.key)
+        return view
+
+    def _room_for_records(self) -> int:
+        """Clients that read slowly leave less room for others: in the end one batch for each response."""
+        return max(1, self._unsent_bytes_max - self._unsent_bytes)
+
     def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
         """Append the batches of a produce request at once. Returns None if the client wants no response."""
         assert self._served is not None
         caller.client_id = header.client_id or caller.client_id
-        self._check(caller, ApiKey.PRODUCE)
+        self._check(caller, _PRODUCE)
         view = self._served.view
         if not view.api.meter.counts_time:
             return begin_produce(view, caller, header, frame)
@@ -326,8 +357,7 @@ class KafkaDoor:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
             if header.key is _FETCH:
-                # Clients that read slowly leave less room for others: in the end one batch for each response.
-                room = max(1, self._unsent_bytes_max - self._unsent_bytes)
+                room = self._room_for_records()
                 return await fetch(self._served.view, caller, header, frame, room, self._run_aside, self._polls)
             acting.set(caller)
             if header.key is ApiKey.METADATA:

@@ -199,12 +199,20 @@ async def _answer(
     results = [
         ProduceResult(NO_TOPIC, named.partition, refused[index][0], message=refused[index][1])
         if index in refused
-        else _known(next(done), header.version)
+        else next(done)
         for index, named in enumerate(asked.partitions)
     ]
-    leaders = [result.leader for result in results if result.leader is not None]
+    by_topic = [(named.topic, result) for named, result in zip(asked.partitions, results, strict=True)]
+    return encode_response(view, caller, header, by_topic, pause_ms)
+
+
+def encode_response(
+    view: BrokerView, caller: Caller, header: Header, results: Sequence[tuple[str, ProduceResult]], pause_ms: int = 0
+) -> Parts:
+    """Return the whole response. ``results`` is explained at ``encode_produce``."""
+    leaders = [result.leader for _, result in results if result.leader is not None]
     body = encode_produce(
-        [(named.topic, result) for named, result in zip(asked.partitions, results, strict=True)],
+        [(name, _known(result, header.version)) for name, result in results],
         header.version,
         node_endpoints(view, caller, leaders) if leaders and header.version >= 10 else NO_TAGS,
         pause_ms,

@@ -52,7 +52,7 @@ class LogView:
         self.log_end_offset = segments.active.next_offset
         self._epochs = recovered.epochs
         self._producers: ProducerStateManager = recovered.producers
-        self._has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)  # at any time
+        self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)  # at any time
         unsynced = sum(s.size_bytes for s in recovered.segments if s.next_offset > recovery_point)
         self._sync_point = SyncPoint(max(recovery_point, self.log_start_offset), unsynced)
 
@@ -156,7 +156,7 @@ class LogView:
         CorruptLog.
         """
         found: list[AbortedTransaction] = []
-        if not self._has_aborted:
+        if not self.has_aborted:
             return found
         for segment in self._segments.from_offset(start):
             for aborted in segment.aborted.ended_from(start):
@@ -171,7 +171,7 @@ class LogView:
 
         Raises CorruptLog and OSError.
         """
-        if not self._has_aborted or not data:
+        if not self.has_aborted or not data:
             return []
         return self.aborted_transactions(start, offset_after(content_bytes(data)))
 

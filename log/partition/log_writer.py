@@ -283,7 +283,7 @@ class LogWriter(LogView):
         for batch in run:
             if batch.producer_id is not None and (aborted := self._producers.update(batch, now_ms)) is not None:
                 active.aborted.append(aborted)
-                self._has_aborted = True
+                self.has_aborted = True
         self._shared.note_appended(size, self._sync_point.appended(size))
 
     def _note_rolled(self) -> None:

@@ -17,6 +17,13 @@ CLIENT_ID_MAX = 255
 _NUMBERS = struct.Struct(">hhi")
 _KEYS = {key.value: key for key in SERVED}
 _API_VERSIONS = ApiKey.API_VERSIONS
+_START = struct.Struct(">iih")  # api key and version as one number, correlation id, length of the client id
+_KINDS = {
+    key << 16 | version: (key, version, int(is_flexible(key, version)))
+    for key in (ApiKey.PRODUCE, ApiKey.FETCH)
+    for version in range(SERVED[key].oldest, SERVED[key].newest + 1)
+}
+"""Api key, version, and the bytes that a header without tags has after the client id."""
 
 
 class Header(NamedTuple):
@@ -39,6 +46,8 @@ def read_header(frame: memoryview) -> Header:
     ApiVersions is accepted in every version: its response tells the client which ones are supported (KIP-511). Produce
     is accepted in every advertised version, and refuses the unsupported ones itself.
     """
+    if (header := _read_usual(frame)) is not None:
+        return header
     cursor = Cursor(frame)
     number, version, correlation_id = cursor.fields(_NUMBERS)
     key = _KEYS.get(number)
@@ -53,6 +62,21 @@ def read_header(frame: memoryview) -> Header:
     client_id = cursor.string(False) or ""  # not compact in any version, so that every broker can read it
     cursor.tags(version >= flexible_since)
     return new_tuple(Header, (key, version, correlation_id, client_id[:CLIENT_ID_MAX], cursor.position, True))
+
+
+def _read_usual(frame: memoryview) -> Header | None:
+    """Decode a valid header of Produce or Fetch with a short client id and without tags. Otherwise return None."""
+    try:
+        kind, correlation_id, length = _START.unpack_from(frame)
+        key, version, tags = _KINDS[kind]
+        end = _START.size + length
+        if not 0 <= length <= CLIENT_ID_MAX or end > len(frame) or (tags and frame[end]):
+            return None
+        return new_tuple(
+            Header, (key, version, correlation_id, str(frame[_START.size : end], "utf-8"), end + tags, True)
+        )
+    except (struct.error, LookupError, UnicodeDecodeError):
+        return None
 
 
 def response_header(key: ApiKey, version: int, correlation_id: int) -> bytes:

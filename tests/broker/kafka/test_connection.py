@@ -4,16 +4,19 @@ import asyncio
 import struct
 from collections.abc import Awaitable
 from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-import ottla.broker.kafka.connection as connection_module
+import ottla.broker.kafka.responses as responses_module
 from ottla.broker.concurrency.watchdog import PROGRESS_MIN
 from ottla.broker.kafka.caller import Caller, Hangup, Parts, Postponed
 from ottla.broker.kafka.codec.header import Header, response_header
-from ottla.broker.kafka.connection import JOINED_BYTES_MAX, Connection
+from ottla.broker.kafka.connection import Connection
 from ottla.broker.kafka.limits import Limits
+from ottla.broker.kafka.responses import JOINED_BYTES_MAX
 from ottla.broker.kafka.versions import ApiKey
 
 from .kio_bytes import on_the_wire
@@ -63,6 +66,8 @@ class FakeDoor:
     def __init__(self) -> None:
         self.begun: list[int] = []
         self.answers: dict[int, asyncio.Future[Parts]] = {}
+        self.tell: dict[int, Any] = {}
+        self.forgotten: list[int] = []
         self.inflight = 0
         self.has_room: asyncio.Event | None = None
         self.stays = True
@@ -75,6 +80,20 @@ class FakeDoor:
         future: asyncio.Future[Parts] = asyncio.get_running_loop().create_future()
         self.answers[header.correlation_id] = future
         return future
+
+    def begin_usual_produce(self, caller: Caller, header: Header, frame: memoryview, tell: Any) -> Any:
+        """A request that ends with "u" is usual. With "U", its response is known at once."""
+        if frame[-1:] not in (b"u", b"U"):
+            return None
+        number = header.correlation_id
+        self.begun.append(number)
+        self.tell[number] = partial(tell, (struct.pack(">i", number),))
+        if frame[-1:] == b"U":
+            self.tell[number]()
+        return SimpleNamespace(forget=partial(self.forgotten.append, number))
+
+    def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
+        return (struct.pack(">i", header.correlation_id),) if frame[-1:] == b"u" else None
 
     def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
         if frame[-1:] == b"!":
@@ -121,7 +140,7 @@ class Story:
         self.connection.connection_made(self.transport)
 
     def send(self, key: ApiKey, number: int, tail: bytes = b"") -> None:
-        version = {ApiKey.PRODUCE: 8, ApiKey.HEARTBEAT: 3, ApiKey.API_VERSIONS: 2}[key]
+        version = {ApiKey.PRODUCE: 8, ApiKey.FETCH: 11, ApiKey.HEARTBEAT: 3, ApiKey.API_VERSIONS: 2}[key]
         frame = struct.pack(">hhih", key, version, number, 0) + tail
         self.receive(on_the_wire(frame))
 
@@ -262,7 +281,7 @@ async def test_a_client_may_read_a_large_answer_slowly_but_must_read(monkeypatch
         looks += 1
         return min(looks, 10) * PROGRESS_MIN
 
-    monkeypatch.setattr(connection_module, "sent_bytes", read_by_now)
+    monkeypatch.setattr(responses_module, "sent_bytes", read_by_now)
     monkeypatch.setattr(story.transport, "abort", aborted.set)
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
@@ -460,3 +479,87 @@ async def test_half_a_request_is_forgotten_where_the_door_finishes() -> None:
     assert story.transport.ended
     story.receive(bytes(600_000))
     assert (story.door.partial, story.door.begun, story.transport.aborted) == (0, [], False)
+
+
+async def test_usual_requests_are_answered_in_order_without_a_task() -> None:
+    story, tasks = Story(), asyncio.all_tasks()
+    story.send(ApiKey.FETCH, 1, b"u")
+    story.send(ApiKey.PRODUCE, 2, b"U")
+    assert story.answered == [1, 2]
+    for number, tail in ((3, b"u"), (4, b"U"), (5, b"u")):
+        story.send(ApiKey.PRODUCE, number, tail)
+    story.door.tell[5]()
+    assert story.answered == [1, 2]
+    story.door.tell[3]()
+    assert story.answered == [1, 2, 3, 4, 5]
+    assert (story.door.inflight, story.connection.busy, asyncio.all_tasks()) == (0, False, tasks)
+
+
+async def test_no_usual_request_overtakes_another_request() -> None:
+    story = Story()
+    for key, number in ((ApiKey.PRODUCE, 1), (ApiKey.FETCH, 2), (ApiKey.PRODUCE, 3)):
+        story.send(key, number, b"u")
+    await settle()
+    assert (story.door.begun, story.answered) == ([1], [])
+    story.door.tell[1]()
+    assert story.door.begun == [1], "nothing is appended while a replica reports a commit"
+    await settle()
+    await story.answer(2)
+    await story.answer(3)
+    assert story.answered == [1, 2, 3]
+
+
+async def test_no_more_usual_produces_are_begun_than_may_be_unanswered() -> None:
+    story = Story()
+    story.receive(b"".join(on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, n, 0) + b"u") for n in range(5)))
+    assert (story.door.begun, story.transport.reading) == ([0, 1, 2, 3], False)
+    for number in range(4):
+        story.door.tell[number]()
+    assert story.transport.reading
+    await settle()
+    await story.answer(4)
+    assert story.answered == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("key", "tail"), [(ApiKey.FETCH, b"u"), (ApiKey.PRODUCE, b"U")])
+async def test_a_client_that_does_not_read_gets_no_next_usual_answer(key: ApiKey, tail: bytes) -> None:
+    story = Story()
+    story.connection.pause_writing()
+    story.send(key, 1, tail)
+    assert story.connection.busy
+    story.send(key, 2, tail)
+    await settle()
+    assert (story.answered, story.door.unsent_bytes) == ([1], 4)
+    story.connection.resume_writing()
+    await settle()
+    if key is ApiKey.FETCH:
+        await story.answer(2)
+    assert (story.answered, story.door.unsent_bytes, story.connection.busy) == ([1, 2], 0, False)
+
+
+async def test_a_lost_connection_forgets_its_usual_produces() -> None:
+    story = Story()
+    story.send(ApiKey.PRODUCE, 1, b"u")
+    story.send(ApiKey.PRODUCE, 2, b"u")
+    story.connection.connection_lost(None)
+    assert (story.door.forgotten, story.door.inflight) == ([1, 2], 0)
+
+
+async def test_a_finishing_connection_ends_once_after_its_last_usual_answer() -> None:
+    story = Story()
+    story.send(ApiKey.PRODUCE, 1, b"u")
+    story.connection.finish()
+    assert not story.transport.ended
+    story.connection.pause_writing()
+    story.door.tell[1]()
+    assert (story.answered, story.transport.ended) == ([1], True)
+    story.connection.resume_writing()
+    story.connection._go_on()  # the transport refuses a second end
+
+
+async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    story = Story()
+    story.send(ApiKey.PRODUCE, 1, b"u")
+    monkeypatch.setattr(story.transport, "write", None)
+    story.door.tell[1]()
+    assert story.transport.aborted

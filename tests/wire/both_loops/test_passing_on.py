@@ -14,7 +14,7 @@ import pytest
 from ottla.broker.tls.contexts import load
 from ottla.log.environment.file_piece import FilePiece
 from ottla.log.environment.storage import SystemFile, SystemStorage
-from ottla.wire.passing_on import Part, write_parts
+from ottla.wire.passing_on import Part, PartWriter
 from tests.certificates import node_files
 
 TIME_S = 30
@@ -59,8 +59,8 @@ async def test_parts_arrive_in_order(file: SystemFile, waiting: bytes) -> None:
         assert bool(transport.get_write_buffer_size()) is bool(waiting)
         parts = [b"head", file.piece(5, 40_000), b"", file.piece(100, SIZE - 100), bytes(12_000_000), file.piece(0, 9)]
         wanted = waiting + whole(parts)
-        write_parts(transport, parts)
-        write_parts(transport, [b"next"])
+        PartWriter(transport).write(parts)
+        PartWriter(transport).write([b"next"])
         assert await received(peer, len(wanted) + 4) == wanted + b"next"
 
 
@@ -68,7 +68,7 @@ async def test_the_end_of_a_message_does_not_wait_for_the_next_one(file: SystemF
     async with connected() as (transport, peer):
         parts = [b"head", file.piece(0, 40_000), b"tail", b""]
         wanted = whole(parts)
-        write_parts(transport, parts)
+        PartWriter(transport).write(parts)
         assert peer.recv(len(wanted), socket.MSG_DONTWAIT | socket.MSG_WAITALL) == wanted
 
 
@@ -79,7 +79,7 @@ async def test_a_file_that_was_closed_and_removed_is_sent(file: SystemFile, tmp_
         SystemStorage().remove(tmp_path / "records")
         other = SystemStorage().open(tmp_path / "other", create=True)
         assert other.descriptor != descriptor
-        write_parts(transport, [piece])
+        PartWriter(transport).write([piece])
         assert await received(peer, SIZE) == wanted
         del piece
         with pytest.raises(OSError, match="Bad file descriptor"):
@@ -92,7 +92,7 @@ async def test_a_file_that_was_cut_ends_the_connection(file: SystemFile) -> None
         piece = file.piece(0, SIZE)
         file.truncate(SIZE - 1)
         file.append(b"x")
-        write_parts(transport, [b"head", piece])
+        PartWriter(transport).write([b"head", piece])
         assert transport.is_closing()
         assert await received(peer, SIZE) == b"head"
 
@@ -102,7 +102,7 @@ async def test_the_remains_of_a_failed_write_can_be_cut_off_meanwhile(file: Syst
         piece, wanted = file.piece(0, SIZE), file.read(0, SIZE)
         file.append(b"half a batch")
         file.truncate(SIZE)
-        write_parts(transport, [piece])
+        PartWriter(transport).write([piece])
         assert await received(peer, SIZE) == wanted
 
 
@@ -115,7 +115,7 @@ async def test_nothing_is_sent_after_the_end(file: SystemFile) -> None:
             accepted, _ = server.accept()
             with accepted:
                 assert descriptor in (server.fileno(), other.fileno(), accepted.fileno())
-                write_parts(transport, [b"head", file.piece(0, 40_000)])
+                PartWriter(transport).write([b"head", file.piece(0, 40_000)])
                 other.shutdown(socket.SHUT_WR)
                 accepted.shutdown(socket.SHUT_WR)
                 assert (accepted.recv(10), other.recv(10)) == (b"", b"")
@@ -133,7 +133,7 @@ async def test_over_tls_pieces_are_encrypted(file: SystemFile, tmp_path: Path) -
         reader, writer = await asyncio.open_connection(*address, ssl=context, server_hostname="127.0.0.1")
         parts = [b"head", file.piece(0, SIZE)]
         wanted = whole(parts)
-        write_parts((await accepted).transport, parts)
+        PartWriter((await accepted).transport).write(parts)
         assert await reader.readexactly(len(wanted)) == wanted
         writer.close()
         (await accepted).close()
@@ -146,7 +146,7 @@ async def test_a_file_that_fails_ends_one_connection_and_then_tells_its_readers(
     async with connected() as (transport, _):
         transport.write(waiting)
         os.ftruncate(file.descriptor, 50_000)  # the disk has lost the rest
-        write_parts(transport, [b"head", file.piece(40_000, 40_000)])
+        PartWriter(transport).write([b"head", file.piece(40_000, 40_000)])
         assert transport.is_closing()
     with pytest.raises(OSError, match="shorter"):
         file.piece(40_000, 40_000)
@@ -155,5 +155,5 @@ async def test_a_file_that_fails_ends_one_connection_and_then_tells_its_readers(
 
 def test_a_transport_gets_no_empty_part() -> None:
     transport = mock.Mock(**{"is_closing.return_value": False})
-    write_parts(transport, [b"head", b"", b"records", b""])
+    PartWriter(transport).write([b"head", b"", b"records", b""])
     transport.writelines.assert_called_once_with([b"head", b"records"])

@@ -1,0 +1,329 @@
+"""The short paths of Produce and Fetch answer exactly as the general code does, or leave the request to that."""
+
+import random
+import struct
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from ottla.broker.kafka import door, usual_requests
+from ottla.broker.kafka.codec import header as header_module
+from ottla.broker.kafka.codec.header import read_header
+from ottla.broker.kafka.codec.wire import Malformed, topic_id_bytes
+from ottla.broker.kafka.produce import decode_produce
+from ottla.broker.kafka.versions import SERVED, ApiKey
+from ottla.broker.observability.topic_traffic import Traffic
+from ottla.broker.security.audit import Audit
+from ottla.client import sync
+from ottla.client.testing import LocalCluster, cluster
+from ottla.log.batch.records import BatchBuilder
+
+from ..small_quorum import a_batch
+from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
+from .node import Raw
+from .test_fuzz import spoilt
+from .test_permissions import connected
+
+PARTITIONS = 3
+SIZES = (10, 10, 300, 40_000, 10, 70_000, 300)
+"""Of the batches in the first two partitions of the topic "filled". Large ones are sent from their file."""
+FETCH_VERSIONS = range(13, SERVED[ApiKey.FETCH].newest + 1)
+PRODUCE_VERSIONS = range(9, SERVED[ApiKey.PRODUCE].newest + 1)
+DECLINED = b"declined"
+
+
+class Paths:
+    """Switches the short paths of the nodes in this process, and counts the requests that they handle."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.is_on = True
+        self.stops_declined = False  # a fetch that the short path declines gets DECLINED
+        self.handled = 0
+        self.view: Any = None
+        for name in ("answer_usual_fetch", "begin_usual_produce"):
+            monkeypatch.setattr(door, name, self._switched(getattr(usual_requests, name)))
+
+    def _switched(self, short: Any) -> Any:
+        def switched(view: Any, *arguments: Any) -> Any:
+            self.view = view
+            self.handled += 1  # first, because the response may be sent during the call
+            result = short(view, *arguments) if self.is_on else None
+            self.handled -= result is None
+            return (DECLINED,) if result is None and self.is_on and self.stops_declined else result
+
+        return switched
+
+    def counted(self, topic: str) -> Counter[str]:
+        """Return the node's counters of traffic."""
+        api = self.view.api
+        replica = next(each for each in api._manager.replicas.values() if each.name.topic == topic)
+        found = Counter({name: getattr(replica.traffic, name) for name in Traffic.__slots__ if name != "before"})
+        found.update({name: sum(api._metrics.counts_of(name)) for name in ("fetch", "produce")})
+        found.update(received=api._metrics.bytes_in, sent=api._metrics.bytes_to_consumers)
+        return found
+
+    def exchange(self, raw: Raw, frame: bytes, topic: str, *, is_on: bool) -> tuple[bytes | None, Counter[str]]:
+        """Return the response to a request, and the change of the counters."""
+        self.is_on, before = is_on, self.counted(topic)
+        raw.send(frame)
+        return raw.receive(), self.counted(topic) - before
+
+
+def produce(topic: str, batch: bytes, version: int = 11, partition: int = 0, **more: Any) -> Any:
+    schema = request_class(ApiKey.PRODUCE, version)
+    data = inner(schema, "topic_data", "partition_data")(index=partition, records=batch)
+    named = inner(schema, "topic_data")(name=topic, partition_data=(data,))
+    return schema(**{"acks": -1, "timeout": timedelta(seconds=30), "topic_data": (named,), **more})
+
+
+def fetch(topic_id: UUID, *partitions: dict[str, int], version: int = 16, **more: Any) -> Any:
+    schema = request_class(ApiKey.FETCH, version)
+    asked = inner(schema, "topics", "partitions")
+    usual = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}
+    topic = inner(schema, "topics")(topic_id=topic_id, partitions=tuple(asked(**usual | each) for each in partitions))
+    limits = {"max_wait": timedelta(0), "min_bytes": 1, "max_bytes": 1 << 22}
+    return schema(topics=(topic,), forgotten_topics_data=(), **limits | more)
+
+
+def create(servers: LocalCluster, name: str, **more: Any) -> UUID:
+    with sync.connect(servers) as client:
+        client.admin.create_topic(name, partitions=PARTITIONS, **more)
+        with client.consumer(name) as consumer:
+            consumer.end_offsets()  # waits for the leaders
+        return UUID(bytes=topic_id_bytes(client.admin.describe_topic(name).topic_id))
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[LocalCluster]:
+    with cluster(kafka=True, offsets_topic_num_partitions=1, transaction_state_log_num_partitions=1) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def filled(servers: LocalCluster) -> UUID:
+    topic_id = create(servers, "filled")
+    with Raw(servers.kafka_servers[0]) as raw:
+        for partition in (0, 1):
+            for size in SIZES:
+                raw.ask(produce("filled", a_batch(b"x" * size, 2), partition=partition))
+    with sync.connect(servers) as client:
+        client.admin.delete_records("filled", {1: 3})
+    return topic_id
+
+
+@pytest.fixture
+def raw(servers: LocalCluster) -> Iterator[Raw]:
+    with Raw(servers.kafka_servers[0]) as connection:
+        yield connection
+
+
+@pytest.fixture
+def paths(monkeypatch: pytest.MonkeyPatch, raw: Raw) -> Paths:
+    paths = Paths(monkeypatch)
+    raw.ask(fetch(UUID(int=1), {}))  # shows the node's view
+    return paths
+
+
+def any_fetch(topic_id: UUID, chance: random.Random) -> Any:
+    def mostly(usual: list[Any], *rare: Any) -> Any:
+        return chance.choice(rare if chance.random() < 0.08 else usual)
+
+    partitions = [
+        {
+            "partition": mostly([0, 1, 2], 3, -1),
+            "current_leader_epoch": mostly([-1, 0], 1),
+            "fetch_offset": mostly([0, 3, 4, 6, 7, 10, 13, 14], 15, -1) if number < 2 else 0,
+            "last_fetched_epoch": mostly([-1, 0], 1),
+            "partition_max_bytes": mostly([1, 1_000, 100_000, 1 << 20], 0, -1),
+        }
+        for number in range(chance.choice([1, 1, 2, 3]))
+    ]
+    return fetch(
+        mostly([topic_id], UUID(int=1)),
+        *partitions,
+        version=chance.choice(FETCH_VERSIONS),
+        min_bytes=mostly([1, 1, 0], 200_000, -1),
+        max_bytes=mostly([1, 1_000, 100_000, 1 << 22], 0, -1),
+        isolation_level=mostly([0, 1], 2),
+        session_id=mostly([0], 5),
+        session_epoch=chance.choice([-1, 0]),
+        rack_id=mostly([""], "a"),
+    )
+
+
+def test_fetches_get_the_same_bytes_on_both_paths(filled: UUID, raw: Raw, paths: Paths) -> None:
+    chance, paths.stops_declined, outcomes = random.Random(1), True, Counter[bool]()
+    for number in range(3_000):
+        frame = frame_of(any_fetch(filled, chance))
+        if number % 2:
+            frame = frame[:7] + b"\0\0\4test\0" + spoilt(frame[7:], chance)[8:]  # with a valid header
+        short, counted = paths.exchange(raw, frame, "filled", is_on=True)
+        outcomes[short == DECLINED] += 1
+        if short == DECLINED:
+            assert not counted
+            continue
+        general, expected = paths.exchange(raw, frame, "filled", is_on=False)
+        assert short == general, frame
+        assert counted["reads"] > 0
+        counted["reads"] = expected["reads"]  # the general path may read a partition twice
+        assert counted == expected, frame
+    assert min(outcomes.values()) > 200, outcomes
+
+
+@pytest.mark.parametrize("version", FETCH_VERSIONS)
+def test_the_fetch_of_a_usual_consumer_takes_the_short_path(filled: UUID, raw: Raw, paths: Paths, version: int) -> None:
+    asked = fetch(filled, {}, {"partition": 2}, version=version, max_wait=timedelta(seconds=30), isolation_level=1)
+    first, second = raw.ask(asked).responses[0].partitions
+    assert (first.high_watermark, len(first.records) > 2 * sum(SIZES), second.records) == (2 * len(SIZES), True, b"")
+    assert paths.handled == 1
+
+
+def test_a_partition_with_tags_needs_the_general_path(filled: UUID, raw: Raw, paths: Paths) -> None:
+    frame = bytearray(frame_of(fetch(filled, {})))
+    frame[-5] = 1  # the tags would take the rest of the request
+    raw.send(bytes(frame))
+    assert raw.receive() is None
+
+
+def test_unread_responses_leave_room_for_one_batch(
+    filled: UUID, raw: Raw, paths: Paths, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(door.KafkaDoor, "_room_for_records", lambda self: 1)
+    records = raw.ask(fetch(filled, {})).responses[0].partitions[0].records
+    assert (len(records), paths.handled) == (len(a_batch(b"x" * SIZES[0], 2)), 1)
+
+
+def test_a_reader_of_committed_records_learns_of_transactions(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    topic_id = create(servers, "ledger")
+
+    def read(offset: int) -> Any:
+        return raw.ask(fetch(topic_id, {"fetch_offset": offset}, isolation_level=1)).responses[0].partitions[0]
+
+    builder = BatchBuilder()
+    builder.append(None, b"first", timestamp_ms=int(time.time() * 1000))  # an old one would end its segment
+    raw.ask(produce("ledger", first := builder.build()))
+    with sync.connect(servers) as client, suppress(ZeroDivisionError), client.transaction("t") as transaction:
+        transaction.send("ledger", b"undone", partition=0)
+        transaction.flush()
+        before = paths.handled
+        found = read(0)
+        assert (found.high_watermark, found.last_stable_offset, len(found.records)) == (2, 1, len(first))
+        assert paths.handled == before + 1
+        raise ZeroDivisionError  # aborts the transaction
+    waiting = fetch(topic_id, {"fetch_offset": 1}, isolation_level=1, max_wait=timedelta(seconds=30))
+    assert raw.ask(waiting).responses[0].partitions[0].records
+    assert [each.first_offset for each in read(1).aborted_transactions] == [1]
+
+
+def test_produces_get_the_same_bytes_on_both_paths(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    for name in ("twin-a", "twin-b"):
+        create(servers, name, config={"max.message.bytes": "50000"})
+    chance, sequence, errors = random.Random(2), 0, set()
+    for _ in range(300):
+        sequence = max(0, sequence + chance.choice([1, 1, 1, 0, -1, 2]))
+        batch = a_batch(b"x" * chance.choice([0, 60, 200, 20_000, 60_000]), 1, chance.choice([None, (7, 0, sequence)]))
+        batch = chance.choice([batch] * 9 + [batch[:-1] + b"?", b"\1" + batch[1:], batch[:22], batch[:30], b"", None])
+        version, partition = chance.choice(PRODUCE_VERSIONS), chance.choice([0] * 9 + [1, PARTITIONS, -1])
+        more = {"acks": chance.choice([-1] * 9 + [1, 2])}
+        if partition not in range(PARTITIONS):
+            more["acks"] = 2  # or the node would wait for the partition to appear
+        short, general = (
+            paths.exchange(raw, frame_of(produce(name, batch, version, partition, **more)), name, is_on=is_on)
+            for name, is_on in (("twin-a", True), ("twin-b", False))
+        )
+        assert short[0] is not None
+        assert (short[0].replace(b"twin-a", b"twin-b"), short[1]) == general
+        answer = read_response(ApiKey.PRODUCE, version, split_header(ApiKey.PRODUCE, version, short[0])[1])
+        errors.add(int(answer.responses[0].partition_responses[0].error_code))
+    assert errors >= {0, 2, 10, 45, 87}
+    assert paths.handled > 100
+
+
+def test_the_time_of_the_append_is_reported(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    topic_id = create(servers, "stamped", config={"message.timestamp.type": "LogAppendTime"})
+    raw.send(frame_of(produce("stamped", a_batch())))
+    response = raw.receive()
+    assert paths.handled == 1
+    stored = raw.ask(fetch(topic_id, {})).responses[0].partitions[0].records
+    assert stored[35:43] in response  # the batch's largest timestamp
+
+
+def test_responses_of_both_paths_keep_their_order(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
+    topic_id, chance = create(servers, "mixed"), random.Random(3)
+    kinds = [produce("mixed", a_batch()), produce("mixed", a_batch(), acks=1), fetch(topic_id, {})]
+    for _ in range(50):
+        asked = chance.choices(kinds, k=4)
+        raw.write(b"".join(on_the_wire(frame_of(each, correlation_id=n)) for n, each in enumerate(asked)))
+        assert [struct.unpack_from(">i", raw.receive())[0] for _ in asked] == [0, 1, 2, 3]
+    assert 50 < paths.handled < 150
+
+
+def test_the_short_decoder_of_produce_accepts_only_what_the_general_one_reads_alike() -> None:
+    chance, accepted = random.Random(4), 0
+    for _ in range(5_000):
+        asked = produce("t" * chance.choice([1, 126, 127]), a_batch(b"x" * chance.choice([0, 60, 17_000])))
+        frame = memoryview(frame_of(asked)[:7] + b"\0\0\4test\0" + spoilt(frame_of(asked)[7:], chance)[8:])
+        if (short := usual_requests._decode_produce(frame, 15)) is not None:
+            accepted += 1
+            timeout_ms, _, name, partition, batch = short
+            assert decode_produce(frame, 15, 11) == (None, -1, timeout_ms, [(name, partition, batch)])
+    assert accepted > 100
+
+
+def test_the_short_decoder_of_headers_reads_as_the_general_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    def outcome(frame: bytes) -> object:
+        try:
+            return read_header(memoryview(frame))
+        except Malformed as error:
+            return str(error)
+
+    chance, frames = random.Random(5), []
+    for _ in range(5_000):
+        name = chance.choice([b"", b"id", "größe".encode(), b"x" * 255, b"x" * 256, b"\xff"])
+        length = chance.choice([len(name)] * 9 + [-1, len(name) + 1, len(name) + 3])
+        frame = struct.pack(">hhih", chance.randrange(-1, 3), chance.randrange(-1, 19), 7, length) + name
+        frames.append((frame + chance.choice([b"", b"\0", b"\0ab", b"\1\0\1x"]))[: chance.choice([9] + [999] * 9)])
+    assert sum(header_module._read_usual(memoryview(frame)) is not None for frame in frames) > 300
+    found = list(map(outcome, frames))
+    monkeypatch.setattr(header_module, "_read_usual", lambda frame: None)
+    assert found == list(map(outcome, frames))
+
+
+def test_the_short_paths_obey_logins_permissions_and_quotas(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    paths, used, secret = Paths(monkeypatch), [], tmp_path / "cluster.key"
+    monkeypatch.setattr(Audit, "used", lambda self, asking, lack: used.append((asking.principal, *lack)))
+    secret.write_text("0123456789abcdef0123456789abcdef\n")
+    with cluster(kafka=True, secret_file=str(secret), audit_data=True) as servers:
+        asked = produce("t", a_batch()), fetch(create(servers, "t"), {})
+        with sync.connect(servers) as client:
+            for name in ("a", "nobody", "admin"):
+                client.admin.add_user(name, "secret", is_super=name == "admin")
+            client.admin.grant("a", "produce", "t")
+            client.admin.grant("a", "read", "topic:t")
+            client.admin.set_security_mode("on")
+
+        def errors(user: str) -> tuple[int, int]:
+            with connected(servers, user) as raw:
+                produced, fetched = (raw.ask(each).responses[0] for each in asked)
+            return produced.partition_responses[0].error_code, fetched.partitions[0].error_code
+
+        assert (errors("a"), paths.handled) == ((0, 0), 2)
+        assert [each for each in used if each[-1] == "t"] == [("User:a", op, "topic", "t") for op in ("write", "read")]
+        assert (errors("nobody"), paths.handled) == ((29, 29), 2)
+        for each in asked:
+            with Raw(servers.kafka_servers[0]) as stranger:
+                stranger.send(frame_of(each))
+                assert stranger.receive() is None
+            with connected(servers, "a") as raw:  # a second login has begun
+                raw.ask(request_class(ApiKey.SASL_HANDSHAKE, 1)(mechanism="PLAIN"))
+                raw.send(frame_of(each))
+                assert raw.receive() is None
+        with sync.connect(servers, user="admin", password="secret") as client:
+            client.admin.set_quota({"producer_byte_rate": 1 << 20}, user="a")
+        assert (errors("a"), paths.handled) == ((0, 0), 2)
