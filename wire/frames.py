@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from .masks import KEY_BYTES, apply_mask
+from .spare_buffer import SpareBuffer
 
 Payload: TypeAlias = bytes | bytearray
 
@@ -112,13 +113,20 @@ class FrameReader:
 
     ``take`` runs in the call that completes the message. It may call ``pause``; the rest then waits until ``resume``.
     ``masked`` is true if the peer must mask its frames, as clients do. ``message_bytes_max`` (at least 125) limits a
-    message, all fragments together.
+    message, all fragments together. The readers of one event loop may share ``spare``.
     """
 
     def __init__(
-        self, take: Callable[[int, Payload], None], scratch: bytearray, *, masked: bool, message_bytes_max: int
+        self,
+        take: Callable[[int, Payload], None],
+        scratch: bytearray,
+        *,
+        masked: bool,
+        message_bytes_max: int,
+        spare: SpareBuffer | None = None,
     ) -> None:
         self._take = take
+        self._spare = spare or SpareBuffer()
         self._data = scratch
         self.scratch = memoryview(scratch)
         self._masked = masked
@@ -141,12 +149,14 @@ class FrameReader:
             return self.scratch
         if self._filled == len(self._body):
             # Allocate a new one, because a memoryview of the old one may still exist, and prevents it from growing.
-            self._body = self._body + bytes(min(head.size - self._filled, max(self._filled, GROW_BYTES)))
+            grown = bytearray(min(head.size, self._filled + max(self._filled, GROW_BYTES)))
+            grown[: self._filled] = self._body
+            self._body = grown
         return memoryview(self._body)[self._filled :]
 
     def received(self, size: int) -> None:
         """Process ``size`` bytes that were written to ``buffer``. Raises FrameError."""
-        if (message := self.whole_message(size)) is not None:
+        if self.is_idle and (message := self.whole_message(size)) is not None:
             self._take(_BINARY, message)
             return
         self.is_idle = False
@@ -166,6 +176,20 @@ class FrameReader:
         if head is None or self._filled + size == head.size:
             return False
         self._filled += size
+        return True
+
+    def begins_large(self, size: int) -> bool:
+        """Keep ``size`` bytes if they begin a server's long binary message in one frame, and do not end it.
+
+        This is a fast path like ``whole_message``. If it returns False, call ``received``.
+        """
+        if not self.is_idle or self._masked or size < _LONG.size:
+            return False
+        first, second, length = _LONG.unpack_from(self._data)
+        if first != _WHOLE_BINARY or second != 127 or not size - _LONG.size < length <= self._max:
+            return False
+        self.is_idle = False
+        self._begin_large(_Head(_BINARY, True, length, b""), self.scratch[_LONG.size : size])
         return True
 
     def _note_if_idle(self) -> None:
@@ -226,6 +250,7 @@ class FrameReader:
 
     def _end_large(self, head: _Head) -> None:
         body, self._body, self._head = self._body, bytearray(), None
+        self._spare.offer(body)
         self._complete(head, body)
 
     # --- frames ------------------------------------------------------------------------------------------------------
@@ -254,8 +279,8 @@ class FrameReader:
         return bytearray(data) if head.key else bytes(data)
 
     def _begin_large(self, head: _Head, data: memoryview) -> None:
-        self._body = bytearray(min(head.size, len(data) + GROW_BYTES))
-        self._body[: len(data)] = data
+        self._body = self._spare.take(head.size) or bytearray(min(head.size, len(data) + GROW_BYTES))
+        memoryview(self._body)[: len(data)] = data  # a bytearray itself would copy ``data`` twice
         self._filled = len(data)
         self._head = head
 

@@ -27,6 +27,7 @@ from .frames import (
 from .keepalive import Keepalive
 from .masks import Keys, apply_mask
 from .passing_on import Part, PartWriter
+from .spare_buffer import SpareBuffer
 from .tls import server_certificate
 
 CLOSE_WAIT_S = 1.0
@@ -55,14 +56,15 @@ class HttpProtocol(Protocol):
         ...
 
 
-_scratches: "WeakKeyDictionary[asyncio.AbstractEventLoop, bytearray]" = WeakKeyDictionary()
+_buffers: "WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[bytearray, SpareBuffer]]" = WeakKeyDictionary()
 
 
-def _scratch_of(loop: asyncio.AbstractEventLoop) -> bytearray:
-    scratch = _scratches.get(loop)
-    if scratch is None:
-        scratch = _scratches[loop] = bytearray(SCRATCH_BYTES)
-    return scratch
+def _buffers_of(loop: asyncio.AbstractEventLoop) -> tuple[bytearray, SpareBuffer]:
+    """Return the buffers that all streams of an event loop share."""
+    buffers = _buffers.get(loop)
+    if buffers is None:
+        buffers = _buffers[loop] = bytearray(SCRATCH_BYTES), SpareBuffer()
+    return buffers
 
 
 class Stream(asyncio.BufferedProtocol):
@@ -90,8 +92,9 @@ class Stream(asyncio.BufferedProtocol):
         self._keys = Keys(mask) if mask is not None else None
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
+        scratch, spare = _buffers_of(self._loop)
         self._reader = FrameReader(
-            self._take, _scratch_of(self._loop), masked=mask is None, message_bytes_max=message_bytes_max
+            self._take, scratch, masked=mask is None, message_bytes_max=message_bytes_max, spare=spare
         )
         self._queue: deque[Payload] = deque()
         self._on_message: Callable[[Payload], None] | None = None
@@ -240,15 +243,19 @@ class Stream(asyncio.BufferedProtocol):
         """Called by the transport when ``nbytes`` were received into the buffer."""
         if self._keepalive is not None:
             self._keepalive.heard_at_s = self._loop.time()
-        if self._plain and (message := self._reader.whole_message(nbytes)) is not None:
-            assert self._on_message is not None
-            self._on_message(message)  # the usual case, which needs none of the steps below
+        reader = self._reader
+        if self._plain and reader.is_idle:  # the usual cases, which need none of the steps below
+            if (message := reader.whole_message(nbytes)) is not None:
+                assert self._on_message is not None
+                self._on_message(message)
+                return
+            if reader.begins_large(nbytes):
+                return
+        if self._broken or reader.continues_large(nbytes):
             return
-        if self._broken or self._reader.continues_large(nbytes):
-            return
-        self._guarded(self._reader.received, nbytes)
+        self._guarded(reader.received, nbytes)
         # Not earlier, because a transport that does not read does not notice a lost peer.
-        if self._reader.paused and self._reader.waiting_bytes >= BACKLOG_BYTES and not self._transport.is_closing():
+        if reader.paused and reader.waiting_bytes >= BACKLOG_BYTES and not self._transport.is_closing():
             self._reading_stopped = True
             self._transport.pause_reading()
 

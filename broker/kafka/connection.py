@@ -19,6 +19,7 @@ from typing import Protocol, cast
 import structlog
 
 from ottla.raft.metadata.image import KAFKA
+from ottla.wire.spare_buffer import SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
 
 from ..api.produce_wait import BegunProduce
@@ -111,11 +112,13 @@ class Connection(asyncio.BufferedProtocol):
 
     _writer: ResponseWriter  # once the connection is made
 
-    def __init__(self, door: Requests, limits: Limits, shared: bytearray, listener: str = KAFKA) -> None:
+    def __init__(
+        self, door: Requests, limits: Limits, shared: bytearray, listener: str = KAFKA, spare: SpareBuffer | None = None
+    ) -> None:
         self._door = door
         self._limits = limits
         self._loop = asyncio.get_running_loop()
-        self._reader = FrameReader(shared, limits.frame_bytes)
+        self._reader = FrameReader(shared, limits.frame_bytes, spare)
         self._held = 0
         self._queue: deque[_Request] = deque()
         self._queued_bytes = 0

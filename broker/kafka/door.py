@@ -17,6 +17,7 @@ from ottla.protocol.records import PlainClient
 from ottla.raft.metadata.image import KAFKA
 from ottla.raft.metadata.security.quotas import REQUESTS
 from ottla.wire.port import Port
+from ottla.wire.spare_buffer import SpareBuffer
 
 from ..api.fetch import LongPolls
 from ..api.produce_wait import BegunProduce
@@ -84,6 +85,7 @@ class KafkaDoor:
         self._connections: dict[Connection, None] = {}
         self._is_connected = asyncio.Event()  # the sweep waits for it while there is no connection
         self._polls = LongPolls()
+        self._spare = SpareBuffer()
         self._last_closed: asyncio.Future[None] | None = None  # resolved when the last connection closes
         self._partial_bytes = 0
         self._unsent_bytes = 0
@@ -178,7 +180,7 @@ class KafkaDoor:
         return bytearray(SHARED_BYTES)
 
     def _connection(self, listener: str) -> Connection:
-        return Connection(self, self._limits, self._shared, listener)
+        return Connection(self, self._limits, self._shared, listener, self._spare)
 
     async def _sweep(self) -> None:
         loop = asyncio.get_running_loop()

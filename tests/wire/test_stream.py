@@ -297,3 +297,19 @@ async def test_a_peer_that_answers_pings_is_kept() -> None:
     assert not end.transport.aborted
     await asyncio.wait_for(end.stream.ended(), 10)
     assert len(end.said()) == 4, "a peer that has answered is pinged again, and left if it is silent then"
+
+
+@pytest.mark.parametrize(
+    ("client", "start", "code"),
+    [
+        (True, b"\x82\x7f" + (9 << 20).to_bytes(8), CloseCode.MESSAGE_TOO_BIG),
+        (True, b"\xc2\x7f" + (1 << 20).to_bytes(8), CloseCode.PROTOCOL_ERROR),
+        (True, b"\x82\xff" + (1 << 20).to_bytes(8), CloseCode.PROTOCOL_ERROR),
+        (False, b"\x82\x7f" + (1 << 20).to_bytes(8), CloseCode.PROTOCOL_ERROR),
+    ],
+)
+async def test_the_header_of_a_long_message_is_checked(client: bool, start: bytes, code: CloseCode) -> None:
+    end = End(client=client)
+    end.deliver()
+    give(end.stream, start + bytes(100))
+    assert [(opcode, int.from_bytes(said[:2])) for opcode, said in end.said()] == [(Opcode.CLOSE, code)]

@@ -2,8 +2,10 @@
 
 Small requests are read into a buffer that all connections share, and copied out of it. An incomplete request gets its
 own buffer for the rest, so that only the first part of a large batch is copied. This buffer grows as bytes arrive: a
-client that only announces a large request uses no memory.
+client that only announces a large request causes no allocation.
 """
+
+from ottla.wire.spare_buffer import SpareBuffer
 
 from .wire import INT32, Malformed
 
@@ -25,11 +27,12 @@ class FrameReader:
     """Splits the bytes of one connection into requests.
 
     All readers use the buffer ``shared``, but only between ``buffer`` and ``received``. No other reader may be called
-    between these two calls.
+    between these two calls. They may share ``spare`` too.
     """
 
-    def __init__(self, shared: bytearray, bytes_max: int) -> None:
+    def __init__(self, shared: bytearray, bytes_max: int, spare: SpareBuffer | None = None) -> None:
         self._shared = memoryview(shared)
+        self._spare = spare or SpareBuffer()
         self.bytes_min, self.bytes_max = SMALLEST_REQUEST, bytes_max  # limits of one request
         self._start = bytearray()  # an incomplete length field
         self._frame = bytearray()
@@ -70,6 +73,7 @@ class FrameReader:
     def _finish(self) -> memoryview:
         whole, self._frame = self._frame, bytearray()
         self._length = self._filled = 0
+        self._spare.offer(whole)
         return memoryview(whole).toreadonly()
 
     def _split(self, data: memoryview) -> list[memoryview]:
@@ -92,8 +96,8 @@ class FrameReader:
 
     def _begin(self, length: int, first: memoryview) -> None:
         self._length, self._filled = length, len(first)
-        self._frame = bytearray(min(length, max(GROWN_FROM_BYTES, HEADSTART * len(first))))
-        self._frame[: len(first)] = first
+        self._frame = self._spare.take(length) or bytearray(min(length, max(GROWN_FROM_BYTES, HEADSTART * len(first))))
+        memoryview(self._frame)[: len(first)] = first  # a bytearray itself would copy ``first`` twice
 
     def _checked(self, length: int) -> int:
         if self.bytes_min <= length <= self.bytes_max:
