@@ -23,8 +23,12 @@ async def checkpoint_forever(parts: Parts, run_blocking: RunBlocking) -> None:
 async def checkpoint(parts: Parts, run_blocking: RunBlocking) -> None:
     """Write the high watermarks and log start offsets of all replicas. An OSError is only logged."""
     marks = await parts.manager.high_watermarks()
+
+    def write() -> None:
+        parts.logs.checkpoint_high_watermarks(marks)
+        parts.logs.checkpoint_log_starts()
+
     try:
-        await run_blocking(lambda: parts.logs.checkpoint_high_watermarks(marks))
-        await run_blocking(parts.logs.checkpoint_log_starts)
+        await run_blocking(write)
     except OSError as error:  # a full disk: with an old checkpoint the next start is only slower
         log.warning("checkpoint.failed", problem=str(error))

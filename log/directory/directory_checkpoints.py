@@ -111,7 +111,7 @@ class DirectoryCheckpoints:
                 known[name] = offset
 
     def write_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
-        """Store these high watermarks and write all of them."""
+        """Store these high watermarks, and write all of them unless the file has them."""
         self.high_watermarks.update(high_watermarks)
         self._high_watermark_file.write(lambda: dict(self.high_watermarks))
 

@@ -1,11 +1,13 @@
 """Background flushing of a data directory, and the limit on its unsynced bytes."""
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from ..environment.chance import Chance
 from ..environment.run_blocking import RunBlocking
+from ..environment.ticks import until_tick_s
 from ..errors import StorageFailed
 from ..partition.data_directory import DataDirectory
 from ..partition.partition_log import PartitionLog
@@ -34,26 +36,42 @@ class Flusher:
         self._checkpoint = checkpoint
         self._unsynced_bytes_max = unsynced_bytes_max
         self.wanted = asyncio.Event()
+        self._is_idle = False  # the last flush found nothing to sync
+        self._owes_checkpoint = False
         self._flushed = asyncio.Event()
 
     async def run(self, run_in_executor: RunBlocking) -> None:
         """Flush about every second until the directory fails. See ``LogManager.run_flusher``."""
+        loop, checkpointed_s = asyncio.get_running_loop(), -math.inf
         while self._shared.failed is None:
-            # The pause varies, so that the nodes of one machine do not all sync at the same moment.
-            pause = FLUSH_SECONDS * (0.9 + 0.2 * self._chance.random())
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await self.wanted.wait()
+            if self._is_idle:
+                pause_s = until_tick_s(loop.time(), FLUSH_SECONDS)
+            else:  # the pause varies, so that the nodes of one machine do not all sync at the same moment
+                pause_s = FLUSH_SECONDS * (0.9 + 0.2 * self._chance.random())
+            timer = loop.call_later(pause_s, self.wanted.set)
+            try:
+                await self.wanted.wait()
+            finally:
+                timer.cancel()
             self.wanted.clear()
-            await self.flush(run_in_executor)
+            is_due = loop.time() - checkpointed_s >= FLUSH_SECONDS / 2
+            if is_due:
+                checkpointed_s = loop.time()
+            await self.flush(run_in_executor, checkpoint=is_due)
 
-    async def flush(self, run_in_executor: RunBlocking) -> None:
-        """Sync every log that has unsynced bytes, then write the recovery points."""
+    async def flush(self, run_in_executor: RunBlocking, *, checkpoint: bool = True) -> None:
+        """Sync every log that has unsynced bytes, then write the recovery points.
+
+        Without ``checkpoint``, a later call writes them. Under heavy load there are dozens of calls a second.
+        """
         dirty = [log for log in self._logs() if log.unsynced_bytes]
+        self._is_idle = not dirty
+        self._owes_checkpoint |= bool(dirty)
         with suppress(StorageFailed):  # the error is in ``failed``
             for log in dirty:
                 await run_in_executor(log.sync)
-            if dirty:
+            if checkpoint and self._owes_checkpoint:
+                self._owes_checkpoint = False
                 await run_in_executor(self._try_to_checkpoint)
         self._shared.unsynced_bytes = sum(log.unsynced_bytes for log in self._logs())
         self._flushed.set()

@@ -74,6 +74,7 @@ class OffsetCheckpoint:
         self.path = path
         self._storage = storage
         self._lock = threading.Lock()
+        self._written = b""
 
     def read(self) -> dict[TopicPartition, Offset]:
         """Return the offsets; empty if there is no file. Raises CorruptCheckpoint."""
@@ -88,10 +89,15 @@ class OffsetCheckpoint:
     def write(self, capture: Callable[[], Mapping[TopicPartition, Offset]]) -> None:
         """Replace the file durably by the offsets that ``capture`` returns. Blocks; call it from an executor.
 
-        Concurrent calls run one after the other, so the file never gets older offsets than it had.
+        Concurrent calls run one after the other, so the file never gets older offsets than it had. If the last call
+        wrote the same offsets and the file still has them, nothing is written.
         """
         with self._lock:
-            write_atomically(self._storage, self.path, _encode_offsets(capture()))
+            data = _encode_offsets(capture())
+            written, self._written = self._written, b""  # after an error, the next call writes in any case
+            if data != written or data != _read(self._storage, self.path):
+                write_atomically(self._storage, self.path, data)
+            self._written = data
 
 
 def _encode_offsets(offsets: Mapping[TopicPartition, Offset]) -> bytes:

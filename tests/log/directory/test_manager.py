@@ -21,6 +21,7 @@ from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicPartition
 from ottla.log.partition.checkpoint import OffsetCheckpoint
 from tests.log.builders import DATA, OTHER_TOPIC_ID, PARTITION, TOPIC_ID, HandClock, batch, whole
 from tests.simulation.crashing_storage import CrashingStorage, SeededChance
+from tests.simulation.loop import SimulatedLoop
 
 E0 = LeaderEpoch(0)
 T = TypeVar("T")
@@ -262,6 +263,54 @@ async def test_the_flusher_syncs_and_checkpoints(storage: CrashingStorage) -> No
     assert storage.read_bytes(DATA / "recovery-point-offset-checkpoint") == b"0\n2\n. 0 %d\norders 0 3\n" % crc32c(
         b"orders 0 3\n"
     )
+
+
+def test_frequent_syncs_share_checkpoints_and_the_last_one_is_not_forgotten(storage: CrashingStorage) -> None:
+    manager, written = manager_of(storage), [0]
+    log = manager.get_or_create(PARTITION, TOPIC_ID)
+
+    async def executor(call: Callable[[], T]) -> T:
+        result = call()
+        point = OffsetCheckpoint(storage, DATA / "recovery-point-offset-checkpoint").read().get(PARTITION, 0)
+        if point != written[-1]:
+            written.append(point)
+        return result
+
+    async def story() -> None:
+        flusher = asyncio.create_task(manager.run_flusher(executor))
+        for _ in range(10):
+            log.append_as_leader(batch(1), E0)
+            manager.look_now()
+            await asyncio.sleep(0.01)
+            assert log.unsynced_bytes == 0
+        await asyncio.sleep(1.2)
+        assert written == [0, 1, 10]
+        await asyncio.sleep(5)
+        log.append_as_leader(batch(1), E0)  # an idle flusher notices it, too
+        await asyncio.sleep(1.2)
+        flusher.cancel()
+
+    SimulatedLoop(1).run_until_complete(story())
+    assert written == [0, 1, 10, 11]
+
+
+def test_an_unchanged_checkpoint_is_written_again_only_after_a_failure(
+    storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(path: Path) -> None:
+        raise OSError(errno.EIO, "the file has its new name, but that may not last")
+
+    storage.mkdir(DATA)
+    checkpoint = OffsetCheckpoint(storage, DATA / "offsets")
+    checkpoint.write(lambda: {PARTITION: Offset(1)})
+    with monkeypatch.context() as patch:
+        patch.setattr(storage, "sync_directory", fail)
+        checkpoint.write(lambda: {PARTITION: Offset(1)})
+        for _ in range(2):
+            with pytest.raises(OSError, match="new name"):
+                checkpoint.write(lambda: {PARTITION: Offset(2)})
+    checkpoint.write(lambda: {PARTITION: Offset(1)})
+    assert checkpoint.read() == {PARTITION: 1}
 
 
 async def test_a_log_set_aside_before_its_turn_to_be_synced_is_no_failure(storage: CrashingStorage) -> None:
