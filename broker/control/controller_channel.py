@@ -11,6 +11,7 @@ from typing import Protocol
 import structlog
 
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.ticks import until_tick_s
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
@@ -327,8 +328,9 @@ class ControllerChannel:
         while True:
             started_s = self._clock.monotonic()
             await self._beat(applied_index())
-            spent_s = self._clock.monotonic() - started_s
-            await asyncio.sleep(max(0.0, self._heartbeat_s - spent_s) if self._link is not None else RETRY_S)
+            now_s = self._clock.monotonic()
+            pause_s = min(started_s + self._heartbeat_s - now_s, until_tick_s(now_s, self._heartbeat_s))
+            await asyncio.sleep(max(0.0, pause_s) if self._link is not None else RETRY_S)
 
     async def _beat(self, applied_index: int) -> None:
         assert self._broker_epoch is not None

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import structlog
 
+from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.records import PlainClient
 from ottla.raft.metadata.image import KAFKA
@@ -188,7 +189,7 @@ class KafkaDoor:
             if not self._connections:
                 self._is_connected.clear()
                 await self._is_connected.wait()
-            await asyncio.sleep(SWEEP_S)
+            await next_tick(SWEEP_S)
             now_s = loop.time()
             for connection in [each for each in self._connections if self._is_late(each, now_s) and not each.busy]:
                 try:

@@ -11,6 +11,7 @@ import structlog
 from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
+from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import LogError, StorageFailed
 from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.data_directory import NO_SPACE
@@ -137,7 +138,7 @@ class RunRegistration:
         """Check the controller's answers until cancelled. Raises NodeStopped if this node must end."""
         parts = self._parts
         while True:
-            await asyncio.sleep(1.0)
+            await next_tick(1.0)
             if self._local.directory_id in parts.machine.image.retired:
                 raise _decommissioned()
             answer = parts.channel.last_answer

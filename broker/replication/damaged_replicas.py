@@ -9,12 +9,12 @@ broker follows again. Then an empty log takes its place, and gets everything fro
 | not offline in the metadata any more | open the empty log, which follows the leader |
 """
 
-import asyncio
 from collections import defaultdict
 from pathlib import Path
 
 import structlog
 
+from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerEpoch, TopicIdPartition, TopicPartition
 from ottla.raft.metadata.commands import ReplicasReturn
@@ -46,7 +46,7 @@ class DamagedReplicas:
     async def run(self, epoch: BrokerEpoch) -> None:
         """Look for damaged replicas until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await next_tick(LOOK_S)
             offline = self._manager.offline
             self._set_aside &= offline.keys()
             for key, error in list(offline.items()):

@@ -70,7 +70,7 @@ class Outbound:
         stream = self._stream
         try:
             while stream is not None and self._draining is None and (data := self._take()) is not None:
-                stream.send(SEQUENCE.pack(self._sequence), data)
+                stream.send(SEQUENCE.pack(self._sequence) + data)
                 self._sequence += 1
                 if not stream.writable:
                     self._draining = asyncio.create_task(self._drain(stream))

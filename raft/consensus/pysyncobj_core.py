@@ -126,38 +126,41 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         wait = 0.0 if not self._others else 2 * timing.heartbeat_s + timing.election_min_s * chance.random()
         self._SyncObj__raftElectionDeadline = clock.monotonic() + wait
 
-    # The part that the driver uses
+    # The part that the driver uses. It reads PySyncObj's members itself, because every heartbeat needs it often.
 
     @property
     def term(self) -> int:
         """The current term."""
-        return int(self.raftCurrentTerm)
+        term: int = self._SyncObj__raftCurrentTerm
+        return term
 
     @property
     def leader_id(self) -> int | None:
         """The leader of this term, as far as this node knows."""
-        leader = self._getLeader()
+        leader = self._SyncObj__raftLeader
         return None if leader is None else int(leader.id)
 
     @property
     def is_leader(self) -> bool:
         """Whether this node is the leader of its term."""
-        return bool(self._isLeader())
+        return bool(self._SyncObj__raftState == Role.LEADER)
 
     @property
     def is_active(self) -> bool:
         """Whether this node leads and has applied everything that was committed before its term."""
-        return self.is_leader and self.raftLastApplied >= self._SyncObj__noopIDx
+        return self.is_leader and self._SyncObj__raftLastApplied >= self._SyncObj__noopIDx
 
     @property
     def commit_index(self) -> int:
         """Index of the last entry known to be committed."""
-        return int(self.raftCommitIndex)
+        index: int = self._SyncObj__raftCommitIndex
+        return index
 
     @property
     def applied_index(self) -> int:
         """Index of the last entry applied on this node."""
-        return int(self.raftLastApplied)
+        index: int = self._SyncObj__raftLastApplied
+        return index
 
     @property
     def voters(self) -> VoterSet:

@@ -1,6 +1,7 @@
 """A broker's connection to the controller: every command gets one outcome, in spite of lost links and leaders."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,6 +19,7 @@ from ottla.raft.metadata.image import RESULT_WINDOW
 from ottla.raft.metadata.results import Done, Refused, encode_result
 from ottla.raft.peers.levels import KNOWN
 
+from ...simulation.loop import SimulatedLoop
 from ..small_quorum import TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum, a_batch
 
 OK = Submitted(SubmitOutcome.OK, None, 9, encode_result(Done()))
@@ -386,3 +388,29 @@ async def test_shrinks_are_counted_as_shrinks_even_if_the_image_comes_first():
     keeper.check()
     await turns()
     assert (keeper.shrinks, keeper.expands) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("answer_s", "sent_s"), [(0.001, [0.1, 0.25, 0.5, 0.75]), (0.3, [0.1, 0.4, 0.7])], ids=["quick", "slow"]
+)
+def test_heartbeats_follow_the_clock_unless_their_answers_are_late(answer_s: float, sent_s: list[float]) -> None:
+    loop, link, times = SimulatedLoop(1), FakeLink(1), []
+
+    async def heartbeat(beat: Heartbeat) -> HeartbeatAnswer | None:
+        times.append(loop.time())
+        await asyncio.sleep(answer_s)
+        return link.answer
+
+    async def dial(node: int) -> SimpleNamespace:
+        return SimpleNamespace(heartbeat=heartbeat)
+
+    async def story() -> None:
+        clock = SimpleNamespace(monotonic=loop.time)
+        channel = ControllerChannel(local=A, leader=lambda: 1, dial=dial, clock=clock, heartbeat_s=0.25)
+        channel.registered(BrokerEpoch(3))
+        await asyncio.sleep(0.1)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(channel.beat_forever(lambda: 0), 0.8)
+
+    loop.run_until_complete(story())
+    assert times == pytest.approx(sent_s, abs=0.005)

@@ -30,10 +30,10 @@ class FakeStream:
     def deliver(self, on_message: Callable[[bytes], None], on_end: Callable[[], None]) -> None:
         self.on_end = on_end
 
-    def send(self, head: bytes, data: bytes) -> None:
+    def send(self, frame: bytes) -> None:
         if self.lost:
             raise StreamEnded("lost")
-        self.sent.append((SEQUENCE.unpack(head)[0], decode(data)))
+        self.sent.append((SEQUENCE.unpack_from(frame)[0], decode(frame[SEQUENCE.size :])))
 
     async def drain(self) -> None:
         await self.room.wait()
