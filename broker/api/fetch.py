@@ -68,6 +68,14 @@ async def fetch(manager: ReplicaManager, request: FetchRequest, polls: LongPolls
     The response is sent at once if it has ``min_bytes`` or an error. Otherwise the fetch waits for ``max_wait_ms``, or
     until ``polls`` is ended, and then returns the data available.
     """
+    answer = await _read_or_wait(manager, request, polls)
+    for result in answer[0].partitions:  # only now, because a fetch may read the same batches several times
+        if result.size and (replica := manager.find(TopicIdPartition(result.topic_id, result.partition))) is not None:
+            replica.traffic.bytes_out += result.size
+    return answer
+
+
+async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None) -> Answer:
     is_short = len(request.partitions) < TURN  # then no other task runs during a read
     if is_short and _needs_no_wait(answer := await _read_all(manager, request), request):
         return answer

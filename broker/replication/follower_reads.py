@@ -51,7 +51,6 @@ def read_as_follower(replica: Replica, asked: FetchPartition, max_bytes: int, *,
     except OSError as error:
         return refusal(replica, asked, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}"), b""
     replica.traffic.reads += 1
-    replica.traffic.bytes_out += len(data)
     result = FetchResult(
         topic_id=asked.topic_id,
         partition=asked.partition,

@@ -120,12 +120,14 @@ def read_checked(
 
 
 def read_data(replica: Replica, asked: FetchPartition, max_bytes: int, limit: Offset) -> Content:
-    """Return and count the records below ``limit`` for a checked reader. Raises LogError and OSError."""
+    """Return the records below ``limit`` for a checked reader. Raises LogError and OSError.
+
+    The caller counts the bytes if it sends them.
+    """
     offset, size = Offset(asked.fetch_offset), asked.max_bytes if asked.max_bytes < max_bytes else max_bytes
     # An offset between high watermark and log end is valid for a consumer, but there is nothing to read yet (KIP-392).
     data = replica.log.pass_on(offset, size, limit) if offset < limit and size > 0 else b""
     replica.traffic.reads += 1
-    replica.traffic.bytes_out += len(data)
     return data
 
 

@@ -290,6 +290,7 @@ class ReplicaSession:
             del self.ready[key]
             self._advanced.pop(key, None)
             entry.sent = bool(data)
+            entry.replica.traffic.bytes_out += len(data)
             if data or not entry.is_told:
                 news.append(_news_of(entry, len(data)))
                 parts.append(data)
@@ -341,6 +342,7 @@ class ReplicaSession:
         if throttled:
             self._giving.take(len(data))
         entry.sent = bool(data)
+        entry.replica.traffic.bytes_out += len(data)
         unchanged = entry.is_told
         entry.tell()
         self._advanced.pop(key, None)

@@ -11,6 +11,7 @@ from ottla.broker.api.fetch import LongPolls, fetch
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.produce import PendingProduce
 from ottla.broker.api.produce_wait import WAIT_S_MAX, BegunProduce
+from ottla.broker.api.usual_fetch import read_usual
 from ottla.broker.api.usual_produce import UsualProduce, begin_usual
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.checksum import crc32c
@@ -420,3 +421,29 @@ async def test_latest_is_the_high_watermark_and_unknown_until_the_epoch_is_cover
     Followers(broker).acknowledge(1)
     assert (await where(LATEST)).offset == 1
     assert (await where("middle")).error is ErrorCode.INVALID_REQUEST
+
+
+async def test_only_bytes_that_are_sent_count_as_traffic(broker):
+    """A fetch reads again each time that it wakes, and leaves out a batch that exceeds its limit."""
+    batch, traffic = a_batch(), broker.replica(OTHER).traffic
+    task = await polling(broker, FetchPartition(OTHER, 0, 0), min_bytes=3 * len(batch))
+    for _ in range(3):
+        await result_of(produce(broker, batch, topics=(OTHER,)))
+        await asyncio.sleep(0)
+    await task
+    assert traffic.bytes_out == 3 * len(batch)
+    await fetch(broker.manager, ask(FetchPartition(OTHER, 0, 2), FetchPartition(OTHER, 0, 2), max_bytes=len(batch) + 1))
+    assert traffic.bytes_out == 4 * len(batch)
+
+
+@pytest.mark.parametrize("committed", [False, True])
+async def test_the_usual_fetch_returns_only_committed_batches_and_only_enough_of_them(broker, committed):
+    def read(min_bytes: int):
+        found = read_usual(broker.manager, TOPIC, [(0, -1, 0, -1, -1, 1 << 20)], 1 << 20, min_bytes, committed)
+        return found and [batch.base_offset for batch in batches_in(found[0][3])]
+
+    for _ in range(2):
+        produce(broker, a_batch()).forget()
+    assert (read(0), read(1)) == ([], None)
+    Followers(broker).acknowledge(1)
+    assert (read(len(a_batch())), read(len(a_batch()) + 1)) == ([0], None)

@@ -27,6 +27,7 @@ class Leader:
         self.takes_short_path = takes_short_path
         self.counts: Counter[str] = Counter()
         self.said: list[object] = []
+        self.sent = 0
 
     async def start(self) -> None:
         quorum = SmallQuorum(A, B, C)
@@ -75,6 +76,8 @@ class Leader:
             numbers = [each[0] for each in news]
         traffic = self.replicas[0].traffic
         self.said.append((message, list(self.session.ready), traffic.reads, traffic.bytes_out))
+        self.sent += sum(len(data) for data in batches)
+        assert traffic.bytes_out == self.sent, "batches that were read but left out do not count"
         got = [(number, list(batches_in(data))) for number, data in zip(numbers, batches, strict=False) if data]
         self.session.receive_short([(number, each[-1].next_offset) for number, each in got])
 
