@@ -13,7 +13,7 @@ from pathlib import Path
 
 from .planted import PLANTED
 from .story import run_seed
-from .world import Outcome, ignore_logs
+from .world import Outcome, free_silently, ignore_logs
 
 
 def main() -> int:
@@ -31,7 +31,9 @@ def main() -> int:
         ran += 1
         failed += outcome.error is not None
         _tell(outcome, spent, arguments)
-        if outcome.error is not None and arguments.first:
+        del outcome
+        free_silently()  # or the nodes of this run would complain during the next one
+        if failed and arguments.first:
             break
     print(f"{ran - failed} passed, {failed} failed")
     return min(failed, 100)
