@@ -26,7 +26,7 @@ class SpareBuffer:
     def take(self, size: int) -> bytearray | None:
         """Return a buffer of ``size`` bytes, or None if the spare one is in use or its size is too different.
 
-        It has the bytes of an earlier message. The caller must overwrite all of them before it passes the buffer on.
+        The returned buffer still has an earlier message. The caller must overwrite all of it before passing it on.
         """
         missing = size - len(self._buffer)
         if not -size < missing < size >> 3 or sys.getrefcount(self._buffer) != self._unshared:

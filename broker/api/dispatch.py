@@ -87,7 +87,7 @@ if TYPE_CHECKING:
     from ..observability.client_metrics import ClientMetrics
 
 Answer = tuple[Response, Sequence[Content]]
-_SIZE = itemgetter(-1)  # of a Found
+_SIZE = itemgetter(-1)  # the size is the last field of a Found
 
 
 class Api:

@@ -103,8 +103,8 @@ class _Request:
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.answer: Awaitable[Parts | None] | None = None
-        self.usual: BegunProduce | None = None  # on the short path
-        self.parts: Parts | None = None  # the response there, once it is known
+        self.usual: BegunProduce | None = None  # only the short path sets this field and the next one
+        self.parts: Parts | None = None  # the response, once it is known
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -125,6 +125,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._serving: asyncio.Task[None] | None = None
         self._holding: asyncio.Task[None] | None = None
+        self._is_appending = False
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
         self._finishing = False  # reads no more requests, and answers those it has
@@ -241,39 +242,45 @@ class Connection(asyncio.BufferedProtocol):
             self._writer.write(parts)
             return
         request = _Request(header, frame)
-        may_be_usual = not queue or (queue[-1].usual is not None and len(queue) < self._limits.requests)
         queue.append(request)
         self._queued_bytes += request.size
         has_room = self._door.taken(request.size)
-        if request.is_pipelined and not (may_be_usual and self._begin_usual(request)):
-            self._begin_produces()
+        if request.is_pipelined:
+            self._begin_newest(request)
         if not has_room and self._holding is None:
             self._holding = self._loop.create_task(self._door.room())
             self._holding.add_done_callback(self._has_room)
         self._pause_or_resume()
-        if request.usual is None:
-            self._go_on()
+        self._go_on()
 
-    def _begin_usual(self, request: _Request) -> bool:
-        """Start a produce request on the short path. Returns False if it needs the general one."""
-        tell = partial(self._told, request)
-        request.usual = self._door.begin_usual_produce(self.caller, request.header, request.frame, tell)
-        if request.usual is None:
-            return False
-        request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
-        return True
+    def _begin_newest(self, request: _Request) -> None:
+        """Start the produce request at the end of the queue, if its turn has come.
+
+        An append may commit earlier batches. Their responses wait until the queue is consistent again.
+        """
+        queue, self._is_appending = self._queue, True
+        try:
+            if len(queue) == 1 or (queue[-2].usual is not None and len(queue) <= self._limits.requests):
+                tell = partial(self._told, request)
+                request.usual = self._door.begin_usual_produce(self.caller, request.header, request.frame, tell)
+            if request.usual is None:
+                self._begin_produces()
+            else:
+                request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
+        finally:
+            self._is_appending = False
 
     def _told(self, request: _Request, parts: Parts) -> None:
         """Send the response to a usual produce request, now or in its turn."""
         request.parts = parts
         try:
             self._go_on()
-        except Exception:  # the replica that reports the commit has other requests to answer
+        except Exception:  # an error must not reach the replica, which still has other requests to answer
             self._fail()
 
     def _go_on(self) -> None:
         """Send the known responses at the front of the queue, and start the task if the next request needs it."""
-        if self._serving is not None or self._closing:
+        if self._serving is not None or self._closing or self._is_appending:
             return
         queue, writer = self._queue, self._writer
         while queue and (parts := queue[0].parts) is not None and not writer.unread_bytes:

@@ -318,12 +318,12 @@ class KafkaDoor:
         caller.client_id = header.client_id or caller.client_id
         if self.must_log_in or self._is_trial or caller.sasl is not None:
             if caller.login is None:
-                return None  # the general path notes this, once
+                return None  # the general path records the missing login
             self._check(caller, header.key)
         return view
 
     def _room_for_records(self) -> int:
-        """Clients that read slowly leave less room for others: in the end one batch for each response."""
+        """Return the byte limit of a fetch response. Unread responses of all clients lower it, down to one batch."""
         return max(1, self._unsent_bytes_max - self._unsent_bytes)
 
     def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:

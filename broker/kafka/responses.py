@@ -17,9 +17,9 @@ JOINED_BYTES_MAX = 16 << 10
 class ResponseWriter:
     """Writes responses with their length.
 
-    ``unread_bytes`` is the size of a response that has filled the transport's buffer. While it is not 0, the connection
-    must write no other one. ``count_unsent`` gets each change of it. ``on_stuck`` is called if the client then reads
-    nothing for ``timeout_s``.
+    ``unread_bytes`` is the size of a response that has filled the transport's buffer. While ``unread_bytes`` is not 0,
+    the connection must write no other response. ``count_unsent`` gets each change of ``unread_bytes``. ``on_stuck`` is
+    called if the client reads nothing of such a response for ``timeout_s``.
     """
 
     def __init__(

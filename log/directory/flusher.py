@@ -62,7 +62,7 @@ class Flusher:
     async def flush(self, run_in_executor: RunBlocking, *, checkpoint: bool = True) -> None:
         """Sync every log that has unsynced bytes, then write the recovery points.
 
-        Without ``checkpoint``, a later call writes them. Under heavy load there are dozens of calls a second.
+        If ``checkpoint`` is false, a later call writes the recovery points. This saves writes under heavy load.
         """
         dirty = [log for log in self._logs() if log.unsynced_bytes]
         self._is_idle = not dirty

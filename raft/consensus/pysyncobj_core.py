@@ -126,7 +126,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         wait = 0.0 if not self._others else 2 * timing.heartbeat_s + timing.election_min_s * chance.random()
         self._SyncObj__raftElectionDeadline = clock.monotonic() + wait
 
-    # The part that the driver uses. It reads PySyncObj's members itself, because every heartbeat needs it often.
+    # The part that the driver uses. Each heartbeat reads these properties many times, so they skip PySyncObj's getters.
 
     @property
     def term(self) -> int:

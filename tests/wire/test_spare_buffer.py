@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.broker.kafka.codec.frames import FrameReader
+from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, FrameReader
 from ottla.wire.frames import Opcode
 from ottla.wire.spare_buffer import SPARE_BYTES_MAX, SPARE_BYTES_MIN, SpareBuffer
 
@@ -69,6 +69,13 @@ async def test_streams_leave_kept_messages_alone(client: bool) -> None:
         give(end.stream, data[cut:])
     assert kept == sent
     assert any(first is not None and first == second for first, second in pairwise(buffers))
+
+
+def test_a_client_that_only_announces_a_request_gets_no_spare_buffer() -> None:
+    reader = FrameReader(bytearray(1 << 16), SIZE, offered())
+    reader.buffer()[:4] = struct.pack(">i", SIZE)
+    reader.received(4)
+    assert reader.held_bytes == GROWN_FROM_BYTES
 
 
 def test_kafka_connections_leave_kept_requests_alone() -> None:

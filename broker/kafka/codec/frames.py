@@ -2,7 +2,7 @@
 
 Small requests are read into a buffer that all connections share, and copied out of it. An incomplete request gets its
 own buffer for the rest, so that only the first part of a large batch is copied. This buffer grows as bytes arrive: a
-client that only announces a large request causes no allocation.
+client that only announces a large request gets little memory.
 """
 
 from ottla.wire.spare_buffer import SpareBuffer
@@ -15,6 +15,8 @@ GROWN_FROM_BYTES = 64 << 10
 HEADSTART = 8
 """The first buffer has room for this many times the bytes received. So a request that arrives quickly is copied
 once."""
+SPARE_HEADSTART = 32
+"""A request may get the spare buffer if it is at most this many times as large as the bytes received."""
 SMALLEST_REQUEST = 10
 """Api key, version, correlation id and the length of the client id."""
 
@@ -96,7 +98,8 @@ class FrameReader:
 
     def _begin(self, length: int, first: memoryview) -> None:
         self._length, self._filled = length, len(first)
-        self._frame = self._spare.take(length) or bytearray(min(length, max(GROWN_FROM_BYTES, HEADSTART * len(first))))
+        spare = self._spare.take(length) if SPARE_HEADSTART * len(first) >= length else None
+        self._frame = spare or bytearray(min(length, max(GROWN_FROM_BYTES, HEADSTART * len(first))))
         memoryview(self._frame)[: len(first)] = first  # a bytearray itself would copy ``first`` twice
 
     def _checked(self, length: int) -> int:

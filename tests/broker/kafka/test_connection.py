@@ -1,6 +1,7 @@
 """One connection answers in the order of the requests, begins produces as they come, has limits, and ends in order."""
 
 import asyncio
+import random
 import struct
 from collections.abc import Awaitable
 from dataclasses import replace
@@ -68,6 +69,7 @@ class FakeDoor:
         self.answers: dict[int, asyncio.Future[Parts]] = {}
         self.tell: dict[int, Any] = {}
         self.forgotten: list[int] = []
+        self.on_append = lambda: None
         self.inflight = 0
         self.has_room: asyncio.Event | None = None
         self.stays = True
@@ -85,17 +87,19 @@ class FakeDoor:
         """A request that ends with "u" is usual. With "U", its response is known at once."""
         if frame[-1:] not in (b"u", b"U"):
             return None
+        self.on_append()
         number = header.correlation_id
         self.begun.append(number)
         self.tell[number] = partial(tell, (struct.pack(">i", number),))
         if frame[-1:] == b"U":
-            self.tell[number]()
+            self.tell.pop(number)()
         return SimpleNamespace(forget=partial(self.forgotten.append, number))
 
     def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
         return (struct.pack(">i", header.correlation_id),) if frame[-1:] == b"u" else None
 
     def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
+        self.on_append()
         if frame[-1:] == b"!":
             self.begun.append(header.correlation_id)
             return None
@@ -563,3 +567,42 @@ async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeyp
     monkeypatch.setattr(story.transport, "write", None)
     story.door.tell[1]()
     assert story.transport.aborted
+
+
+async def random_story(chance: random.Random) -> tuple[Story, list[int]]:
+    """Send requests of all kinds, and answer them in any order. Returns the numbers of those that want a response."""
+    story, wanted = Story(), []
+    door, connection = story.door, story.connection
+    kinds = [(ApiKey.PRODUCE, tail) for tail in (b"u", b"u", b"u", b"U", b"", b"!")] + [(ApiKey.FETCH, b"u")]
+
+    def answer_one() -> None:
+        if waiting := [*door.tell, *door.answers]:
+            number = chance.choice(waiting)
+            if number in door.tell:
+                door.tell.pop(number)()
+            else:
+                door.answers.pop(number).set_result((struct.pack(">i", number),))
+
+    door.on_append = lambda: chance.random() < 0.5 and answer_one()
+    for number in range(30):
+        if story.transport.reading:
+            key, tail = chance.choice(kinds)
+            wanted += [] if tail == b"!" else [number]
+            story.send(key, number, tail)
+        chance.choice([answer_one] * 6 + [connection.pause_writing, connection.resume_writing])()
+        if chance.random() < 0.5:
+            await settle()
+    connection.resume_writing()
+    for _ in range(2 * LIMITS.requests):
+        await settle()
+        answer_one()
+    return story, wanted
+
+
+async def test_each_request_gets_its_response_even_if_an_append_commits_an_earlier_batch() -> None:
+    """With ``flush=ack``, an append may be the first to notice that a sync has ended."""
+    for seed in range(200):
+        story, wanted = await random_story(random.Random(seed))
+        assert (story.answered, story.transport.aborted, story.door.inflight) == (wanted, False, 0), seed
+        assert story.door.begun == sorted(story.door.begun), seed
+        story.connection.connection_lost(None)

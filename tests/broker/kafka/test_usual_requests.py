@@ -264,6 +264,16 @@ def test_responses_of_both_paths_keep_their_order(servers: LocalCluster, raw: Ra
     assert 50 < paths.handled < 150
 
 
+@pytest.mark.parametrize("versions", [(11,), (11, 8)])
+def test_produces_that_wait_for_syncs_all_get_responses(servers: LocalCluster, raw: Raw, versions: tuple[int]) -> None:
+    create(servers, name := f"synced-{len(versions)}", config={"flush": "ack"})
+    for number in range(505):
+        if number < 500:
+            raw.send(frame_of(produce(name, a_batch(), versions[number % len(versions)]), correlation_id=number))
+        if number >= 5:
+            assert struct.unpack_from(">i", raw.receive()) == (number - 5,)
+
+
 def test_the_short_decoder_of_produce_accepts_only_what_the_general_one_reads_alike() -> None:
     chance, accepted = random.Random(4), 0
     for _ in range(5_000):
