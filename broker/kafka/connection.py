@@ -4,8 +4,8 @@ Produce requests are started as they arrive. So a client's batches are appended 
 the same time. All other requests wait for the earlier ones, as in Kafka, where a connection has one request at a time:
 a client may rely on a commit being complete before its next request is handled.
 
-A task answers the requests. The usual Fetch and Produce requests need none (usual_requests.py). A request takes their
-short path only if no request on the general path is before it.
+On the general path, a task answers the requests. The usual Fetch and Produce requests use a short path without a task
+(usual_requests.py). A request may use the short path only if no request on the general path is before it.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ class Requests(Protocol):
     def begin_usual_produce(
         self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
     ) -> BegunProduce | None:
-        """Append the batch of a usual request, whose response ``tell`` gets. Otherwise return None. Raises Hangup."""
+        """Append the batch of a usual request; ``tell`` gets the response. Returns None for others. Raises Hangup."""
 
     def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
         """Return the response to a usual request that need not wait. Otherwise return None. Raises Hangup."""
@@ -125,7 +125,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._serving: asyncio.Task[None] | None = None
         self._holding: asyncio.Task[None] | None = None
-        self._is_appending = False
+        self._is_appending = False  # while true, no response is sent; see _begin_newest
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
         self._finishing = False  # reads no more requests, and answers those it has
@@ -217,7 +217,7 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def busy(self) -> bool:
-        """Whether a request waits for its response, or the client is reading one."""
+        """True while a request has no response yet, or while the client still reads a large response."""
         return bool(self._queue or self._writer.unread_bytes)
 
     def _hold(self, size: int) -> bool:
