@@ -282,7 +282,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         await drain(self._cluster, BrokerId(node), drained=False)
 
     async def finalize_upgrade(self, *, without: Iterable[int] = ()) -> dict[int, str]:
-        """Raise the cluster to the level of its new release. **No node can go back to the old release afterwards.**
+        """Raise the cluster's level by one. **No node can go back to the old release afterwards.**
 
         ``without`` are nodes that never come back; the cluster forgets them. Each other node first saves a copy of the
         metadata. Returns the paths of these files by node. Raises RequestFailed if a node is old or silent.

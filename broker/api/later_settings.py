@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.config_rules import Rule
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
+from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.levels import NEWEST
 
 from ..replication.replica import Refused
@@ -22,18 +22,17 @@ def hint_at_level(level: int, configs: Mapping[str, str], *, of_topic: bool) -> 
     try:
         yield
     except Refused as refused:
-        if refused.error not in _OF_VALUES or not _is_later(level, configs, of_topic=of_topic):
+        if refused.error not in _OF_VALUES or (needed := _level_needed(level, configs, of_topic=of_topic)) is None:
             raise
-        hint = f"{refused}; this change needs a cluster of level {NEWEST}: ottla upgrade finalize"
+        hint = f"{refused}; this change needs a cluster of level {needed}: ottla upgrade finalize"
         raise Refused(refused.error, hint) from refused
 
 
-def _is_later(level: int, configs: Mapping[str, str], *, of_topic: bool) -> bool:
-    """Return whether the newest level accepts the first value that this level refuses."""
-    here, later = tables_at(level), NEWEST_TABLES
-    present, newest = (here.topic, later.topic) if of_topic else (here.broker, later.broker)
-    refused = [(name, value) for name, value in sorted(configs.items()) if not _accepts(present, name, value)]
-    return bool(refused) and _accepts(newest, *refused[0])
+def _level_needed(level: int, configs: Mapping[str, str], *, of_topic: bool) -> int | None:
+    """Return the lowest level that accepts the first value that this level refuses, or None."""
+    rules = {at: tables_at(at).topic if of_topic else tables_at(at).broker for at in range(level, NEWEST + 1)}
+    refused = [(name, value) for name, value in sorted(configs.items()) if not _accepts(rules[level], name, value)]
+    return next((at for at in rules if refused and _accepts(rules[at], *refused[0])), None)
 
 
 def _accepts(rules: Mapping[str, Rule], name: str, value: str) -> bool:

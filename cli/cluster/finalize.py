@@ -1,4 +1,4 @@
-"""`ottla upgrade finalize`: raises the cluster's level, when every node runs the new release."""
+"""`ottla upgrade finalize`: raises the cluster's level by one, when every node runs the new release."""
 
 import asyncio
 from collections.abc import Sequence
@@ -31,6 +31,8 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     gone = f" The cluster forgets {_named(without)}: they can never come back." if without else ""
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
+    if all(told.levels[1] > target for _, told in answers_of(cluster)):
+        talk(f"Levels rise one at a time. For level {target + 1}, type again: ottla upgrade finalize")
 
 
 def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) -> None:

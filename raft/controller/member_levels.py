@@ -84,9 +84,12 @@ class MemberLevels:
         return enough and all(self.is_sealed(image, member) for member in members)
 
     def is_sealed(self, image: MetadataImage, member: BrokerId) -> bool:
-        """Return whether older releases cannot start on a member's directory any more."""
+        """Return whether older releases cannot start on a member's directory any more, and none runs there.
+
+        A release of level 2 that was started again just as the level rose seals its directory for any level.
+        """
         report = self._current(image, member)
-        return report is not None and report.sealed_level >= image.feature_level
+        return report is not None and min(report.sealed_level, report.levels.newest) >= image.feature_level
 
     def _current(self, image: MetadataImage, member: BrokerId) -> _Report | None:
         """Return the report of the member's present run. Another run may be of another release."""

@@ -1,7 +1,7 @@
 """Levels: what all members of a cluster understand. See docs/contributing.md for how to add something behind a level.
 
-Each release knows its own level and the one before. A cluster stays at its level until an operator finalises an upgrade
-(SetLevel). Until then every node decides and writes exactly what the release before does.
+A cluster stays at its level until an operator finalizes an upgrade (SetLevel), which raises it by one. Until then every
+node decides and writes exactly what the release that introduced this level does.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,6 @@
 """The levels that a release knows, as nodes tell them to each other.
 
-A level is what all members of a cluster understand. Each release knows its own level and the one before.
+A level is what all members of a cluster understand. This release knows all levels from the first on.
 """
 
 from typing import NamedTuple
@@ -32,5 +32,5 @@ class Levels(NamedTuple):
 
 FIRST = Levels()
 """The levels of the first release, which does not tell them."""
-KNOWN = Levels(1, 2)
+KNOWN = Levels(1, 3)
 """The levels of this release."""

@@ -65,10 +65,11 @@ class SmallQuorum:
     def image(self) -> MetadataImage:
         return self.machine.image
 
-    def finalize(self) -> None:
-        """Raise the cluster to level 2."""
-        assert self.decide(SetLevel(2)) == Done()
-        assert self.decide(OpenLevel(2)) == Done()
+    def finalize(self, level: int = 2) -> None:
+        """Raise the cluster to a level, step by step."""
+        for step in range(self.image.feature_level + 1, level + 1):
+            assert self.decide(SetLevel(step)) == Done()
+            assert self.decide(OpenLevel(step)) == Done()
 
     def decide(self, body: Body, asker: BrokerId | None = None) -> Result:
         self.index += 1

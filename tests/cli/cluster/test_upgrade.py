@@ -85,7 +85,7 @@ def test_the_check_finds_what_would_stop_clients() -> None:
     assert failed(OLD, OLD, OLD) == {}
     assert failed(OLD, OLD, None).keys() == {"nodes", "quorum"}
     assert failed(OLD, OLD, OLD, room_bytes=5).keys() == {"backup"}
-    assert "but the cluster is at level 3." in failed((2, 3), (2, 3), (2, 3), cluster_level=3)["levels"]
+    assert "but the cluster is at level 4." in failed((2, 4), (2, 4), (2, 4), cluster_level=4)["levels"]
 
 
 def test_the_quorums_leader_is_the_last_to_change() -> None:
@@ -109,11 +109,17 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert run([*new]) == 1
         assert "ottla upgrade finalize" in capfd.readouterr().err
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        assert "The cluster is at level 2." in capfd.readouterr().err
+        said = capfd.readouterr().err
+        assert "The cluster is at level 2." in said
+        assert "For level 3, type again: ottla upgrade finalize" in said
         assert run([*new]) == 0
         assert run(["upgrade", "status", *servers]) == 0
+        assert "All nodes know level 3." in capfd.readouterr().out
+        assert run(["upgrade", "finalize", "--yes", *servers]) == 0
+        assert capfd.readouterr().err.endswith("The cluster is at level 3.\n")
+        assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
-        assert shown.startswith("level    2\n")
+        assert shown.startswith("level    3\n")
         assert "There is nothing to finish" in shown
 
 
@@ -122,7 +128,7 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     servers = ("--servers", *ottla_cluster)
     assert run(["upgrade", "status", "-o", "json", *servers]) == 0
     [node] = json.loads(capfd.readouterr().out)["nodes"]
-    assert node["levels"] == "1-2"
+    assert node["levels"] == "1-3"
     assert run(["upgrade", "check", *servers]) == 1
     shown = capfd.readouterr().out
     assert "1 of 1 voters answer, and none may be away." in shown
