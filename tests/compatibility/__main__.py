@@ -1,6 +1,8 @@
 """``python -m tests.compatibility`` runs every case with every installable client, and writes docs/compatibility.md.
 
-``--target kafka`` runs the same cases against Apache Kafka. A failure there is a fault of the case.
+``--target kafka`` runs the same cases against Apache Kafka. A failure there is a fault of the case or the client.
+``--ci`` runs a short selection with every client.
+With OTTLA_REQUIRE_ALL=1, a client that cannot be installed is an error.
 """
 
 import argparse
@@ -21,6 +23,13 @@ DOCUMENT = ROOT / "docs" / "compatibility.md"
 CACHE = Path.home() / ".cache" / "ottla-compatibility"
 # `make test` runs the cases that need the tree's own code beside the clients, or Kafka's classes.
 CASES = sorted(str(path) for path in Path(__file__).parent.glob("test_*.py") if "kafka_reads" not in path.name)
+SELECTION = (
+    "test_records.py::test_produce_and_consume_with_every_codec",
+    "test_groups.py::test_a_group_is_listed_described_and_deleted",
+    "test_transactions.py::test_readers_get_what_is_committed",
+    "test_admin.py::test_offsets_are_found_by_time_to_the_record",
+)
+"""The cases of ``--ci``. None of them kills a node: how soon a client recovers from that is up to the client."""
 
 
 def main() -> int:
@@ -29,16 +38,21 @@ def main() -> int:
     parser.add_argument("--clients", type=Path, default=CACHE, help="where they are installed (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=2, help="that run cases at once (default: 2)")
     parser.add_argument("--secured", action="store_true", help="the cluster checks permissions, and clients log in")
+    parser.add_argument("--ci", action="store_true", help="run a short selection with every client, and write no page")
+    parser.add_argument("--no-page", action="store_true", help="run every case, but write no page")
     parser.add_argument("more", nargs="*", help="for pytest, after --; then no document is written")
     asked = parser.parse_args()
-    kafka = asked.target == "kafka"
-    install(asked.clients.absolute(), kafka=kafka)
+    kafka, clients = asked.target == "kafka", asked.clients.absolute()
+    missing = install(clients, applications=not asked.ci)
+    if missing and os.environ.get("OTTLA_REQUIRE_ALL", "0") not in ("", "0"):
+        raise SystemExit(f"OTTLA_REQUIRE_ALL is set, but these cannot be installed: {', '.join(missing)}")
+    cases = [str(Path(__file__).parent / case) for case in SELECTION] if asked.ci else CASES
     with TemporaryDirectory() as directory:
         results = Path(directory) / "results"
         results.touch()
-        code = run(asked.clients.absolute(), results, kafka, asked.processes, asked.more, secured=asked.secured)
+        code = run(clients, results, kafka, asked.processes, cases + asked.more, secured=asked.secured)
         rows = read_rows(results)
-    if asked.more or asked.secured:
+    if asked.more or asked.secured or asked.ci or asked.no_page:
         return code
     if kafka:
         jars = asked.clients / "kafka" / "jars"
@@ -49,7 +63,7 @@ def main() -> int:
     return code
 
 
-def run(clients: Path, results: Path, kafka: bool, processes: int, more: list[str], *, secured: bool) -> int:
+def run(clients: Path, results: Path, kafka: bool, processes: int, arguments: list[str], *, secured: bool) -> int:
     """Run pytest with the clients' directory and the target in its environment. Returns its exit code."""
     environment = {
         **os.environ,
@@ -63,7 +77,7 @@ def run(clients: Path, results: Path, kafka: bool, processes: int, more: list[st
             raise SystemExit("Apache Kafka needs java and its jars, which are not there")
         environment["OTTLA_COMPATIBILITY_KAFKA"] = str(clients / "kafka" / "jars")
     ways = ("-n", str(processes), "--dist", "loadgroup", "-p", "no:cacheprovider", "-q")
-    return subprocess.run((sys.executable, "-m", "pytest", *CASES, *ways, *more), cwd=ROOT, env=environment).returncode
+    return subprocess.run((sys.executable, "-m", "pytest", *ways, *arguments), cwd=ROOT, env=environment).returncode
 
 
 if __name__ == "__main__":

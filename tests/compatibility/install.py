@@ -15,8 +15,8 @@ APPS = ("quixstreams", "faust-streaming", "aiokafka<0.15")
 """Faust imports a function that aiokafka 0.15 no longer has."""
 
 
-def install(cache: Path, *, kafka: bool) -> None:
-    """Install everything that is missing. With ``kafka``, also Apache Kafka's broker."""
+def install(cache: Path, *, applications: bool) -> list[str]:
+    """Install what is missing, with or without the stream processors in Python. Returns the names of what failed."""
     cache.mkdir(parents=True, exist_ok=True)
     steps: dict[str, Callable[[Path], None]] = {
         "kcat": _kcat,
@@ -25,16 +25,18 @@ def install(cache: Path, *, kafka: bool) -> None:
         "streams": _java,
         "go": _go,
         "confluent-old": _old_confluent,
-        "apps": _apps,
-        "tools": _jars,
+        "kafka": _jars,
     }
-    if kafka:
-        steps["kafka"] = _jars
+    if applications:
+        steps["apps"] = _apps
+    failed = []
     for name, step in steps.items():
         try:
             step(cache / name)
         except (OSError, subprocess.CalledProcessError) as error:
             print(f"{name} cannot be installed: {error}", file=sys.stderr)
+            failed.append(name)
+    return failed
 
 
 def _run(*command: str | Path, where: Path | None = None) -> None:
