@@ -8,11 +8,11 @@
 //   java -cp 'jars/*' KafkaLog.java configs             kafka_topic_configs.txt: the settings of topics
 
 import java.io.File;
+import java.lang.reflect.Method;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Properties;
 import java.util.TreeMap;
@@ -21,16 +21,16 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.compress.Compression;
 import org.apache.kafka.common.config.ConfigDef;
-import org.apache.kafka.common.record.MemoryRecords;
-import org.apache.kafka.common.record.RecordBatch;
-import org.apache.kafka.common.record.SimpleRecord;
+import org.apache.kafka.common.message.AbortedTxn;
+import org.apache.kafka.common.record.internal.MemoryRecords;
+import org.apache.kafka.common.record.internal.RecordBatch;
+import org.apache.kafka.common.record.internal.SimpleRecord;
 import org.apache.kafka.common.utils.Time;
 import org.apache.kafka.server.util.KafkaScheduler;
 import org.apache.kafka.storage.internals.checkpoint.LeaderEpochCheckpointFile;
 import org.apache.kafka.storage.internals.epoch.LeaderEpochFileCache;
 import org.apache.kafka.storage.internals.checkpoint.OffsetCheckpointFile;
 import org.apache.kafka.storage.internals.checkpoint.PartitionMetadataFile;
-import org.apache.kafka.storage.internals.log.AbortedTxn;
 import org.apache.kafka.storage.internals.log.BatchMetadata;
 import org.apache.kafka.storage.internals.log.EpochEntry;
 import org.apache.kafka.storage.internals.log.LogConfig;
@@ -97,15 +97,15 @@ public class KafkaLog {
         segment.close();
 
         Map<Long, ProducerStateEntry> producers = new TreeMap<>();
-        producers.put(7L, new ProducerStateEntry(
-            7L, (short) 1, -1, NOW + 2, OptionalLong.empty(), Optional.of(new BatchMetadata(38, offset - 1, 1, NOW + 2))));
-        producers.put(9L, new ProducerStateEntry(
-            9L, (short) 3, 4, NOW + 8, OptionalLong.of(1005), Optional.of(new BatchMetadata(0, 1010, 2, NOW + 8))));
+        producers.put(7L, withBatch(
+            new ProducerStateEntry(7L, (short) 1, -1, NOW + 2, OptionalLong.empty()), 38, offset - 1, 1));
+        producers.put(9L, withBatch(
+            new ProducerStateEntry(9L, (short) 3, 4, NOW + 8, OptionalLong.of(1005)), 0, 1010, 2));
         ProducerStateManager.writeSnapshot(new File(directory, String.format("%020d.snapshot", offset)), producers, true);
 
         TransactionIndex transactions = new TransactionIndex(BASE, new File(directory, String.format("%020d.txnindex", BASE)));
-        transactions.append(new AbortedTxn(7, 1001, 1004, 1002));
-        transactions.append(new AbortedTxn(9, 1005, 1020, 1021));
+        transactions.append(aborted(7, 1001, 1004, 1002));
+        transactions.append(aborted(9, 1005, 1020, 1021));
         transactions.flush();
         transactions.close();
 
@@ -117,6 +117,28 @@ public class KafkaLog {
         PartitionMetadataFile metadata = new PartitionMetadataFile(PartitionMetadataFile.newFile(directory), null);
         metadata.record(Uuid.fromString("AAAAAAAAAAAAAAAAAAAAAQ"));
         metadata.maybeFlush();
+    }
+
+    /** Adds the producer's last batch. Kafka's method for it is not public. */
+    static ProducerStateEntry withBatch(ProducerStateEntry entry, int lastSequence, long lastOffset, int offsetDelta)
+            throws Exception {
+        Method add = ProducerStateEntry.class.getDeclaredMethod(
+            "addBatch", short.class, int.class, long.class, int.class, long.class);
+        add.setAccessible(true);
+        add.invoke(entry, entry.producerEpoch(), lastSequence, lastOffset, offsetDelta, entry.lastTimestamp());
+        return entry;
+    }
+
+    static AbortedTxn aborted(long producer, long first, long last, long stable) {
+        return new AbortedTxn().setProducerId(producer).setFirstOffset(first).setLastOffset(last).setLastStableOffset(stable);
+    }
+
+    static int firstSequence(ProducerStateEntry entry) {
+        return entry.batchMetadata().stream().mapToInt(BatchMetadata::firstSeq).findFirst().orElse(-1);
+    }
+
+    static int lastSequence(ProducerStateEntry entry) {
+        return entry.batchMetadata().stream().mapToInt(BatchMetadata::lastSeq).reduce(-1, (earlier, later) -> later);
     }
 
     static void read(File directory) throws Exception {
@@ -133,10 +155,10 @@ public class KafkaLog {
         producers.truncateAndReload(0, end, NOW);
         System.out.println("producers at " + producers.mapEndOffset());
         new TreeMap<>(producers.activeProducers()).forEach((id, entry) -> System.out.println(
-            "producer " + id + " epoch " + entry.producerEpoch() + " sequences " + entry.firstSeq() + "-" + entry.lastSeq()
+            "producer " + id + " epoch " + entry.producerEpoch() + " sequences " + firstSequence(entry) + "-" + lastSequence(entry)
             + " offsets " + entry.firstDataOffset() + "-" + entry.lastDataOffset()));
         for (EpochEntry epoch : new LeaderEpochCheckpointFile(LeaderEpochCheckpointFile.newFile(directory), null).read()) {
-            System.out.println("epoch " + epoch.epoch + " from " + epoch.startOffset);
+            System.out.println("epoch " + epoch.epoch() + " from " + epoch.startOffset());
         }
         System.out.println("topic " + new PartitionMetadataFile(PartitionMetadataFile.newFile(directory), null).read().topicId());
     }
@@ -183,7 +205,7 @@ public class KafkaLog {
     static void printProducers(ProducerStateManager producers) {
         new TreeMap<>(producers.activeProducers()).forEach((id, entry) -> System.out.println(
             "producer " + id + " epoch " + entry.producerEpoch() + " coordinator " + entry.coordinatorEpoch()
-            + " open from " + entry.currentTxnFirstOffset().orElse(-1) + " last sequence " + entry.lastSeq()));
+            + " open from " + entry.currentTxnFirstOffset().orElse(-1) + " last sequence " + lastSequence(entry)));
     }
 
     static long readSegment(File directory, long base) throws Exception {
@@ -193,12 +215,12 @@ public class KafkaLog {
         segment.timeIndex().sanityCheck();
         long next = segment.readNextOffset();
         System.out.println("segment " + base + " to " + next + " of " + segment.size() + " bytes, latest "
-            + segment.readMaxTimestampAndOffsetSoFar().timestamp + " at " + segment.readMaxTimestampAndOffsetSoFar().offset);
+            + segment.readMaxTimestampAndOffsetSoFar().timestamp() + " at " + segment.readMaxTimestampAndOffsetSoFar().offset());
         for (RecordBatch batch : segment.log().batches()) {
             batch.ensureValid();
             int position = segment.translateOffset(batch.lastOffset()).position;
             System.out.println("batch " + batch.baseOffset() + " at " + position + ", time "
-                + segment.findOffsetByTimestamp(batch.maxTimestamp(), base).get().offset);
+                + segment.findOffsetByTimestamp(batch.maxTimestamp(), base, Integer.MAX_VALUE).get().offset);
         }
         segment.close();
         return next;

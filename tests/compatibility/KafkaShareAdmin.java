@@ -47,6 +47,6 @@ public class KafkaShareAdmin {
     private static void showOffset(Admin admin) throws Exception {
         var offsets = admin.listShareGroupOffsets(Map.of("workers", new ListShareGroupOffsetsSpec())).all().get();
         var found = offsets.get("workers").get(SECOND);
-        System.out.println("offset " + (found == null ? "none" : found.offset()));
+        System.out.println("offset " + (found == null ? "none" : found.startOffset()));
     }
 }

@@ -95,7 +95,7 @@ WORD_COUNT = _java("streams", "WordCount").command
 
 
 def _tools() -> Path | None:
-    jars = None if CACHE is None else CACHE / "tools" / "jars"
+    jars = None if CACHE is None else CACHE / "kafka" / "jars"
     return jars if jars is not None and jars.is_dir() and shutil.which("java") is not None else None
 
 

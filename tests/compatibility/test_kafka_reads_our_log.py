@@ -85,7 +85,7 @@ def test_the_dump_tool_has_no_complaint(directory: Path, option: str) -> None:
         (".index", ".timeindex") if option == "--index-sanity-check" else (".log", ".index", ".timeindex", ".snapshot")
     )
     files = sorted(str(path) for path in directory.iterdir() if path.suffix in kinds)
-    printed = java("kafka.tools.DumpLogSegments", option, "--files", ",".join(files))
+    printed = java("org.apache.kafka.tools.DumpLogSegments", option, "--files", ",".join(files))
     complaints = [line for line in printed.splitlines() if COMPLAINTS.search(line.lower())]
     assert complaints == []
     for path in files:

@@ -1,11 +1,19 @@
-"""The settings that topics have in Apache Kafka 4.1, as its own classes list them."""
+"""The settings that topics have in Apache Kafka 4.4, as its own classes list them."""
 
 from pathlib import Path
 
 LISTED = Path(__file__).with_name("kafka_topic_configs.txt")
 """A line NAME=DEFAULT for each setting. `KafkaLog.java configs` prints it."""
+UNKNOWN = (
+    "errors.deadletterqueue.group.enable",
+    "max.decompressed.message.bytes",
+    "remote.copy.lag.bytes",
+    "remote.copy.lag.ms",
+)
+"""Settings of Kafka 4.4 that Ottla does not know."""
 
 
 def kafka_topic_configs() -> dict[str, str]:
     """Return the default of each setting, by name."""
-    return dict(line.split("=", 1) for line in LISTED.read_text().splitlines())  # type: ignore[misc]
+    pairs = (line.split("=", 1) for line in LISTED.read_text().splitlines())
+    return {name: default for name, default in pairs if name not in UNKNOWN}
