@@ -65,6 +65,25 @@ COMMANDS = (
 
 def describe_node() -> dict[str, Surface]:
     """Return the surface of one node, which is started for this, by section."""
+    with noting_routers() as routers, cluster(kafka=True) as servers:
+        address = servers.servers[0]
+        path = f"/v3/clusters/-/topics/{TOPIC}/records"
+        answers = {f"POST {path}": _answer(f"http://{address}{path}", json.dumps(RECORD).encode())}
+        with _member(address):
+            answers |= {f"GET {path}": _answer(f"http://{address}{path}") for path in REQUESTS}
+            answers |= {f"ottla {command} -o json": _shown_by(command, address) for command in COMMANDS}
+        return {
+            "routes": describe_routes(routers),
+            "answers": answers,
+            "operations": _operations(f"http://{address}/openapi.json"),
+            "metrics": _metrics(f"http://{address}/metrics"),
+            "kafka metrics": _metrics(f"http://{address}/metrics/kafka"),
+        }
+
+
+@contextlib.contextmanager
+def noting_routers() -> Iterator[list[UrlDispatcher]]:
+    """Collect the routers of the HTTP servers that start within the block."""
     routers: list[UrlDispatcher] = []
     freeze = UrlDispatcher.freeze
 
@@ -72,14 +91,8 @@ def describe_node() -> dict[str, Surface]:
         routers.append(router)
         freeze(router)
 
-    with mock.patch.object(UrlDispatcher, "freeze", noted), cluster(kafka=True) as servers:
-        address = servers.servers[0]
-        path = f"/v3/clusters/-/topics/{TOPIC}/records"
-        answers = {f"POST {path}": _answer(f"http://{address}{path}", json.dumps(RECORD).encode())}
-        with _member(address):
-            answers |= {f"GET {path}": _answer(f"http://{address}{path}") for path in REQUESTS}
-            answers |= {f"ottla {command} -o json": _shown_by(command, address) for command in COMMANDS}
-        return {"routes": _routes(routers), "answers": answers, "metrics": _metrics(f"http://{address}/metrics")}
+    with mock.patch.object(UrlDispatcher, "freeze", noted):
+        yield routers
 
 
 @contextlib.contextmanager
@@ -97,7 +110,8 @@ def _member(address: str) -> Iterator[None]:
             yield
 
 
-def _routes(routers: list[UrlDispatcher]) -> Surface:
+def describe_routes(routers: list[UrlDispatcher]) -> Surface:
+    """Return the public paths with their methods."""
     found: Surface = {}
     for route in (route for router in routers for route in router.routes()):
         path = re.sub(r"\{.*?\}", "{}", route.resource.canonical if route.resource else "")
@@ -135,9 +149,38 @@ def _paths(document: Any, within: str) -> Iterator[str]:
             yield from _paths(one, f"{within}[]")
     elif isinstance(document, dict):
         for name, value in document.items():
-            path = f"{within}.{name}".lstrip(".")
+            path = "clusters.{}" if within == "clusters" else f"{within}.{name}".lstrip(".")  # by cluster id
             yield path
             yield from _paths(value, path)
+
+
+def _operations(url: str) -> Surface:
+    """Return the query parameters of each operation of the REST API, and the fields of its request and response."""
+    with urllib.request.urlopen(url, timeout=20) as answer:
+        document = json.load(answer)
+    schemas, found = document["components"]["schemas"], {}
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            names = [f"?{one['name']}" for one in operation.get("parameters", ()) if one["in"] == "query"]
+            bodies = {"request": operation.get("requestBody", {}), **operation["responses"]}
+            for name, body in bodies.items():
+                for content in body.get("content", {}).values():
+                    names += _fields(content.get("schema", {}), name, schemas, ())
+            found[f"{method.upper()} {re.sub(r'{.*?}', '{}', path)}"] = {"is": "operation", "shows": sorted(set(names))}
+    return found
+
+
+def _fields(schema: Any, within: str, schemas: dict[str, Any], seen: tuple[str, ...]) -> Iterator[str]:
+    if not isinstance(schema, dict) or (reference := schema.get("$ref")) in seen:
+        return
+    if reference is not None:
+        yield from _fields(schemas[reference.rpartition("/")[2]], within, schemas, (*seen, reference))
+    for part in (*schema.get("anyOf", ()), *schema.get("oneOf", ()), schema.get("additionalProperties")):
+        yield from _fields(part, within, schemas, seen)
+    yield from _fields(schema.get("items"), f"{within}[]", schemas, seen)
+    for name, part in schema.get("properties", {}).items():
+        yield f"{within}.{name}"
+        yield from _fields(part, f"{within}.{name}", schemas, seen)
 
 
 def _metrics(url: str) -> Surface:

@@ -12,7 +12,8 @@ import typer
 
 from ottla.broker.config import Settings, setting_name
 from ottla.cli.app import make_app
-from ottla.raft.metadata.config_tables import NEWEST_TABLES
+from ottla.raft.metadata.config_tables import NEWEST_TABLES, Fixed
+from ottla.raft.metadata.group_configs import GROUP_CONFIGS
 
 from .compatible import Entry, Surface
 from .python_surface import text_of
@@ -115,8 +116,15 @@ def describe_broker_settings() -> Surface:
     }
 
 
+def describe_group_settings() -> Surface:
+    """Return the settings of a group."""
+    return {name: _rule(rule) for name, rule in GROUP_CONFIGS.items()}
+
+
 def _rule(rule: Any) -> Entry:
     entry: Entry = {"is": "setting", "type": rule.kind, "default": rule.default}
+    if isinstance(rule, Fixed) and rule.kind in ("int", "long"):
+        return entry | {"low": int(rule.default), "high": int(rule.default)}
     if rule.choices:
         return entry | {"choices": list(rule.choices)}
     return entry | ({"low": rule.low, "high": rule.high} if rule.kind in ("int", "long") else {})

@@ -1,4 +1,4 @@
-"""Describes the SDK as a Python program sees it: names, arguments, attributes, and the attributes of results.
+"""Describes the SDK, Streams and Connect as a program sees them: names, arguments, attributes, and results.
 
 Every name is found where a program finds it, never where it is defined: no entry contains the path of a module that a
 program does not import.
@@ -28,6 +28,11 @@ MODULES: dict[str, tuple[str, ...]] = {
     "ottla.client.testing": ("LocalCluster", "cluster"),
     "ottla.client.tracing": ("FIELDS", "Extract", "Inject", "trace_context", "trace_headers"),
     "ottla.client.rebalancing": ("plan",),
+    "ottla.client.instrumentation": ("instrument", "processing"),
+    "ottla.streams": (),
+    "ottla.streams.testing": ("World",),
+    "ottla.connect": (),
+    "ottla.connect.testing": ("check_sink", "check_source", "read_source"),
 }
 """The modules that the documentation names, with their public names. An empty tuple means ``__all__``."""
 NOT_FOR_PROGRAMS = {
@@ -35,8 +40,16 @@ NOT_FOR_PROGRAMS = {
     *("lease_moved", "lent", "limits", "send_encoded", "show", "take_back", "take_lease"),
 }
 """Members that only the SDK itself and the nodes use, and that the documentation does not mention."""
+OF_THE_ENGINES = {
+    *("answers", "attach", "changed_bytes", "choose", "commit", "committed", "graph", "has_files", "idle_ms"),
+    *("is_changed", "is_transactional", "load", "node", "of", "packed", "prefetch", "resources", "roll_back"),
+    *("schedules", "spec", "specs", "types", "unpacked", "view"),
+}
+"""The same for the classes of Streams and Connect."""
 MADE_BY_PROGRAMS = {
-    *("ConsumerOptions", "ConsumerRecord", "GroupOptions", "OttlaError", "OutgoingRecord", "ProducerOptions")
+    *("ConsumerOptions", "ConsumerRecord", "GroupOptions", "OttlaError", "OutgoingRecord", "ProducerOptions"),
+    *("App", "Bad", "Collect", "Count", "Distinct", "First", "Last", "Max", "Mean", "Min", "Position", "Record"),
+    *("Retry", "Sum"),
 }
 """Programs create objects of these classes, so a new field or argument of them needs a default."""
 ABILITIES = {
@@ -202,7 +215,8 @@ def _member_names(kind: type) -> set[str]:
     """Return the public members of the class and of its bases in the package, with the attributes of ``__init__``."""
     ours = [base for base in kind.__mro__ if base.__module__.partition(".")[0] == PACKAGE]
     names = {name for base in ours for name in vars(base)} | {name for base in ours for name in _set_in_init(base)}
-    return {name for name in names if not name.startswith("_")} - NOT_FOR_PROGRAMS
+    internal = OF_THE_ENGINES if kind.__module__.startswith(("ottla.streams.", "ottla.connect.")) else set()
+    return {name for name in names if not name.startswith("_")} - NOT_FOR_PROGRAMS - internal
 
 
 def _set_in_init(kind: type) -> set[str]:
@@ -243,6 +257,7 @@ def _hints(of: Any) -> dict[str, Any]:
 
 def _results(path: str, hint: Any, within: tuple[type, ...]) -> Iterator[tuple[str, Entry]]:
     """Yield the attributes of a result whose class a program cannot import."""
+    yield from _methods(path, typing.get_origin(hint), within)
     for place, kind in enumerate(_classes_in(hint)):
         if kind in _importable() or kind in within or len(within) > DEPTH_MAX:
             continue
@@ -256,10 +271,20 @@ def _results(path: str, hint: Any, within: tuple[type, ...]) -> Iterator[tuple[s
             yield from _results(f"{path}.{name}", hints.get(name), (*within, kind))
 
 
+def _methods(path: str, kind: Any, within: tuple[type, ...]) -> Iterator[tuple[str, Entry]]:
+    """Yield the methods of an object that a call of Streams returns, as in ``stream.window(...).agg(...)``."""
+    if not getattr(kind, "__module__", "").startswith("ottla.streams.") or kind in (*_importable(), *within):
+        return
+    for name in sorted(_member_names(kind)):
+        if inspect.isfunction(method := inspect.getattr_static(kind, name, None)):
+            yield f"{path}.{name}", _function(method, skip=1)
+            yield from _results(f"{path}.{name}()", method.__annotations__.get("return"), (*within, kind))
+
+
 @functools.cache
 def _importable() -> frozenset[Any]:
-    module = importlib.import_module("ottla.client")
-    return frozenset(getattr(module, name) for name in module.__all__)
+    modules = [importlib.import_module(name) for name in ("ottla.client", "ottla.streams", "ottla.connect")]
+    return frozenset(getattr(module, name) for module in modules for name in module.__all__)
 
 
 def _classes_in(hint: Any) -> Iterator[type]:

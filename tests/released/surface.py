@@ -1,4 +1,4 @@
-"""Records the public surface of this version: the SDK, the commands, the settings, the routes and the metrics.
+"""Records the public surface of this version: SDK, Streams, Connect, commands, settings, routes and metrics.
 
 python -m tests.released.surface                     # show it
 python -m tests.released.surface --write COMMIT      # write tests/released/COMMIT/surface.json
@@ -9,16 +9,19 @@ import json
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from .compatible import Surface
 from .node_surface import describe_node
 from .program_surface import (
     describe_broker_settings,
     describe_commands,
+    describe_group_settings,
     describe_node_settings,
     describe_topic_settings,
 )
 from .python_surface import describe_fixtures, describe_python
+from .worker_surface import describe_connectors, describe_workers
 
 FILE = "surface.json"
 SECTIONS: dict[str, Callable[[], Surface]] = {
@@ -28,16 +31,28 @@ SECTIONS: dict[str, Callable[[], Surface]] = {
     "settings": describe_node_settings,
     "topic settings": describe_topic_settings,
     "broker settings": describe_broker_settings,
+    "group settings": describe_group_settings,
+    "connectors": describe_connectors,
+    "workers": describe_workers,
 }
 """The sections that need no running node."""
 
 
 def text_of_all(sections: dict[str, Surface]) -> str:
-    """Return JSON with one entry a line. A flag with several spellings has one entry, which lists them."""
+    """Return a surface as JSON. A flag with several spellings has one entry, which lists them."""
+    return text_of_sections(
+        {
+            section: {name: entry for name, entry in entries.items() if name.endswith(entry.get("flags", [""])[0])}
+            for section, entries in sections.items()
+        }
+    )
+
+
+def text_of_sections(sections: dict[str, dict[str, Any]]) -> str:
+    """Return JSON with one entry a line."""
     parts = []
     for section, entries in sections.items():
-        once = {name: entry for name, entry in entries.items() if name.endswith(entry.get("flags", [""])[0])}
-        lines = ",\n".join(f"  {json.dumps(name)}: {json.dumps(entry)}" for name, entry in once.items())
+        lines = ",\n".join(f"  {json.dumps(name)}: {json.dumps(entry)}" for name, entry in entries.items())
         parts.append(f" {json.dumps(section)}: {{\n{lines}\n }}")
     return "{\n" + ",\n".join(parts) + "\n}\n"
 

@@ -3,10 +3,13 @@
 Each folder beside this file is named after a released commit. It contains the data of three nodes after a clean stop
 (`clean.tgz`) and after `kill -9` of all of them (`killed.tgz`), a record of what was written (`clean.json`,
 `killed.json`), and a program that was written against that release. Nobody edits these files.
+
+The clean data is used at its own level. The killed data is first raised to the newest level.
 """
 
 import contextlib
 import fcntl
+import json
 import os
 import socket
 import subprocess
@@ -19,6 +22,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from ottla.raft.peers.levels import KNOWN
 
 pytestmark = pytest.mark.processes
 
@@ -36,6 +41,7 @@ COMMAND_TIMEOUT_S = 120.0
 def run(*command: object, directory: Path) -> subprocess.CompletedProcess[str]:
     """Run a command in ``directory``, without ``OTTLA_*`` variables of the environment."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("OTTLA_")}
+    environment["PATH"] = os.pathsep.join([str(OTTLA.parent), environment.get("PATH", "")])  # programs run `ottla`
     return subprocess.run(
         [str(part) for part in command],
         cwd=directory,
@@ -71,6 +77,18 @@ def _is_free(port: int) -> bool:
     return False
 
 
+def raise_to_the_newest_level(server: str, directory: Path) -> None:
+    """Finalize once for each level that the stored cluster lacks."""
+
+    def level() -> int:
+        status = run(OTTLA, "upgrade", "status", "-o", "json", "--servers", server, directory=directory)
+        return int(json.loads(status.stdout)["level"])
+
+    for step in range(level() + 1, KNOWN.newest + 1):
+        done = run(OTTLA, "upgrade", "finalize", "-y", "--servers", server, directory=directory)
+        assert (done.returncode, level()) == (0, step), done.stdout
+
+
 @pytest.mark.parametrize("stopped", ["clean", "killed"])
 @pytest.mark.parametrize("commit", COMMITS)
 def test_released_data_and_a_released_program_still_work(
@@ -85,6 +103,8 @@ def test_released_data_and_a_released_program_still_work(
         started = run(OTTLA, "dev", "-n", 3, "--data", data, *ports, "--detach", directory=tmp_path)
         assert started.returncode == 0, f"the nodes do not start with data that {commit} stored:\n{started.stdout}"
         server, written = f"127.0.0.1:{HTTP_PORT}", released / f"{stopped}.json"
+        if stopped == "killed":
+            raise_to_the_newest_level(server, tmp_path)
         verdict = run(sys.executable, released / "program.py", "read", server, written, directory=tmp_path)
     finally:
         ended = run(OTTLA, "dev", "stop", "--data", data, directory=tmp_path)

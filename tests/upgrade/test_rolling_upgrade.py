@@ -3,12 +3,14 @@
 import asyncio
 import json
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
-from ottla.client import Client, ConfigError, connect
+from ottla.client import Client, ConfigError, OttlaError, connect
 from ottla.protocol.records import BrokerEndpoint
+from ottla.raft.peers.levels import KNOWN
 from tests.compatibility.stored import codecs_of
 from tests.conftest import NIGHTLY
 from tests.processes.failover import make_topic, resumed, until_in_sync
@@ -17,12 +19,17 @@ from tests.released.test_stored_data import COMMITS
 
 from .clients import Clients, KafkaClients
 from .releases import Release, exchange
+from .transactions import Transactions
 
 pytestmark = pytest.mark.processes
 
 COMMANDS = 2_500 if NIGHTLY else 1_100
 """Changes of the metadata at each stage. Nodes compare digests of the metadata after every 1,000."""
 TOPICS = ("new-sdk", "old-sdk", "kafka")
+LEVELS = {"6aea680": 1, "aedb104": 2}
+"""The level at which each release founds a cluster."""
+FORWARD = ("new",)
+BACK_AND_FORWARD = ("new", "old", "new, killed")
 
 
 @pytest.fixture(params=COMMITS)
@@ -30,16 +37,12 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
     return Release(request.param, tmp_path / "released")
 
 
-FORWARD = ("new",)
-BACK_AND_FORWARD = ("new", "old", "new, killed")
-
-
 @pytest.mark.by_day(stages=1)
 @pytest.mark.parametrize("stages", [FORWARD, BACK_AND_FORWARD], ids=["forward", "back-and-forward"])
 async def test_a_loaded_cluster_changes_its_release_node_by_node(
     released: Release, stages: tuple[str, ...], tmp_path: Path
 ) -> None:
-    cluster = Cluster(tmp_path, 3, kafka=True)
+    cluster, level = Cluster(tmp_path, 3, kafka=True), LEVELS[released.commit]
     for node in cluster:
         node.environment = released.environment
     async with cluster:
@@ -50,6 +53,7 @@ async def test_a_loaded_cluster_changes_its_release_node_by_node(
             Clients(cluster.servers, "new-sdk") as load,
             KafkaClients(cluster.servers, "kafka", cluster.kafka_servers) as kafka_load,
             released.clients(cluster.servers, "old-sdk"),
+            Transactions(cluster.servers) if level > 1 else nullcontext(),
         ):
             for stage in stages:
                 for done, node in enumerate(await asyncio.to_thread(in_order, cluster), 1):
@@ -58,7 +62,8 @@ async def test_a_loaded_cluster_changes_its_release_node_by_node(
                     if done == 2:  # two releases at once
                         await change_metadata(cluster.servers)
                 await asyncio.gather(resumed(load), resumed(kafka_load))
-            await finalize(cluster, gone)
+            for step in range(level + 1, KNOWN.newest + 1):
+                await finalize(cluster, step, [gone] if step == level + 1 else [])
             await brokers_compress(cluster)
             await asyncio.gather(resumed(load), resumed(kafka_load))
         await refuses_the_old_release(cluster.node(3), released)
@@ -116,20 +121,50 @@ async def change_metadata(servers: list[str]) -> None:
             assert [type(error) for error in refused] == [ConfigError] * 20, refused
 
 
-async def finalize(cluster: Cluster, gone: int) -> None:
-    command = ("upgrade", "finalize", "-y", "--without", str(gone), "--servers", cluster.servers[0])
-    done = await asyncio.to_thread(ottla, *command)
-    assert (done.returncode, "The cluster is at level 2." in done.stderr) == (0, True), done.stderr
+async def finalize(cluster: Cluster, level: int, gone: list[int]) -> None:
+    without = [f"--without={number}" for number in gone]
+    done = await asyncio.to_thread(ottla, "upgrade", "finalize", "-y", *without, "--servers", cluster.servers[0])
+    assert (done.returncode, f"The cluster is at level {level}." in done.stderr) == (0, True), done.stderr
     for node in cluster:
-        assert (node.directory / "metadata-at-level-1.snapshot").exists()
+        assert (node.directory / f"metadata-at-level-{level - 1}.snapshot").exists()
         told = await asyncio.to_thread(node.describe)
-        assert (told["cluster_level"], told["sealed"]) == (2, True)
+        assert (told["cluster_level"], told["sealed"]) == (level, True)
     async with connect(cluster.servers) as client:
-        assert gone not in {node.broker_id for node in await endpoints(client)}
+        assert {node.broker_id for node in await endpoints(client)}.isdisjoint(gone)
+
+
+async def test_three_releases_share_a_cluster_at_the_level_that_all_know(tmp_path: Path) -> None:
+    first, second = (Release(commit, tmp_path / commit) for commit in LEVELS)
+    cluster = Cluster(tmp_path, 3)
+    cluster.node(2).environment, cluster.node(3).environment = first.environment, second.environment
+    async with cluster:
+        await make_topic(cluster.servers, "t", partitions=3)
+        async with Clients(cluster.servers, "t") as load:
+            await resumed(load)
+            await is_not_finalized(cluster, 2, cluster.node(2))
+            await exchange(cluster.node(2), None)
+            await until_in_sync(cluster.servers)
+            await finalize(cluster, 2, [])
+            await resumed(load)
+            await is_not_finalized(cluster, 3, cluster.node(3))
+        for node in cluster:
+            assert "Traceback" not in node.log, node.log[-3000:]
+
+
+async def is_not_finalized(cluster: Cluster, level: int, old: NodeProcess) -> None:
+    """Check that the command names the old node, and that the controller refuses a client which does not check."""
+    number = (await asyncio.to_thread(old.describe))["node_id"]
+    done = await asyncio.to_thread(ottla, "upgrade", "finalize", "-y", "--servers", cluster.servers[0])
+    assert done.returncode == 1
+    assert f"n{number} runs a release that does not know level {level}" in " ".join(done.stderr.split())
+    async with connect(cluster.servers) as client:
+        with pytest.raises(OttlaError):
+            await client.admin.finalize_upgrade()
+    assert (await asyncio.to_thread(cluster.node(1).describe))["cluster_level"] == level - 1
 
 
 async def brokers_compress(cluster: Cluster) -> None:
-    """Check that brokers store batches in the topic's codec, which the old release cannot do."""
+    """Check that brokers store batches in the topic's codec, which level 1 does not have."""
     async with connect(cluster.servers) as client, client.producer() as producer:
         await client.admin.create_topic("zstd", partitions=1, config={"compression.type": "zstd"})
         await producer.send("zstd", b"1" * 1_000)
