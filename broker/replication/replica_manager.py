@@ -43,6 +43,7 @@ from .flush_policy import GroupSync
 from .image_changes import Place, UnappliedPartitions, changed_topics, replaced_topics
 from .log_configs import log_config
 from .log_opener import LogOpener
+from .log_remover import LogRemover
 from .partition_leader import PartitionLeader
 from .replica import Refused, Replica
 from .throttle import (
@@ -114,6 +115,7 @@ class ReplicaManager:
         self.on_bug: OnBug = lambda error: None
         self._tasks = BackgroundTasks(lambda error: self.on_bug(error))
         self._opener = LogOpener(run_blocking, self._tasks)
+        self._remover = LogRemover(logs, run_blocking, self._tasks)
         self._deletions = DeletionWriter(self._tasks, self._write_log_starts, self._report)
         self._group_sync = GroupSync(run_blocking, logs.look_now, lambda error: self.on_bug(error))
 
@@ -171,6 +173,7 @@ class ReplicaManager:
             if self.local in state.replicas
         }
         self.logs.set_aside_strays(wanted)
+        self.logs.forget_removed(wanted)
         for topic in image.topics.values():
             for number, state in enumerate(topic.partitions):
                 if self.local in state.replicas:
@@ -370,6 +373,7 @@ class ReplicaManager:
 
     def _open(self, topic: Topic, number: int) -> None:
         key, name = TopicIdPartition(topic.topic_id, number), TopicPartition(topic.name, number)
+        self._remover.prioritize(name)
         self._opening[key] = self._queue(name, lambda: self._open_log(key, name, topic))
 
     def _queue(self, name: TopicPartition, work: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
@@ -465,7 +469,7 @@ class ReplicaManager:
     async def _set_aside(self, replica: Replica) -> None:
         """Rename the directory, in an executor because the caller applies the quorum's commands and must not block."""
         try:
-            await self.run_blocking(lambda: self.logs.remove(replica.name))
+            await self._remover.remove(replica.name)
         except (LogError, OSError) as error:
             log.error("partition.not_set_aside", partition=str(replica.name), problem=str(error))
             return

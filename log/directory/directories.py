@@ -7,7 +7,7 @@ that none of the directories has may be lost instead of new: its directory could
 import asyncio
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from ..config import LogConfig
@@ -21,7 +21,7 @@ from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
 from .directory_identity import Owner, claim, read_known, write_known
 from .interrupted_moves import InterruptedMoves
-from .manager import RESERVE_BYTES, LogManager, Quarantined, Stray
+from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray
 
 
 class LogDirectories:
@@ -52,6 +52,7 @@ class LogDirectories:
         self._homes: dict[TopicPartition, LogManager] = {}
         for manager in reversed(self.managers):
             self._homes.update(dict.fromkeys(manager.on_disk(), manager))
+        self._held = Counter(self._homes.values())  # partitions by directory; changes with ``_homes``, under the lock
 
     @classmethod
     def open(
@@ -156,6 +157,7 @@ class LogDirectories:
             home = self._homes.get(topic_partition)
             if home is None:
                 home = self._homes[topic_partition] = self._place(topic_partition, topic_id)
+                self._held[home] += 1
         if home.failed is not None:
             raise StorageFailed(f"{home.path}: {home.failed}")
         return home.get_or_create(topic_partition, topic_id, config)
@@ -166,9 +168,7 @@ class LogDirectories:
             raise StorageFailed(f"{topic_partition} may be in {where}; repair the disk, then restart the node")
         if not self.healthy:
             raise StorageFailed("every log directory has failed; repair a disk, then restart the node")
-        # With one directory, as usual, counting would only delay the creation of thousands of partitions.
-        held = Counter(self._homes.values() if len(self.healthy) > 1 else ())
-        home = min(self.healthy, key=held.__getitem__)
+        home = min(self.healthy, key=self._held.__getitem__)
         if not self._registered and self.lost:
             home.note_missing(topic_partition, topic_id, f"{', '.join(self.lost)} is gone, and it may have been there")
         return home
@@ -186,6 +186,8 @@ class LogDirectories:
         """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
         self._homes[log.topic_partition].hand_over(log, target, files)
         with self._lock:
+            self._held[self._homes[log.topic_partition]] -= 1
+            self._held[target] += 1
             self._homes[log.topic_partition] = target
 
     def begin_anew(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
@@ -208,10 +210,19 @@ class LogDirectories:
             aside += manager.set_aside_strays(here)
         return aside
 
-    def remove(self, topic_partition: TopicPartition) -> Path | None:
-        """Close a partition's log and rename its directory; returns the new name, or None if there was none."""
-        home = self._homes.pop(topic_partition, None)
-        return None if home is None else home.remove(topic_partition)
+    def forget_removed(self, current: Container[TopicPartition]) -> None:
+        """See ``LogManager.forget_removed``."""
+        self._each(lambda manager: manager.forget_removed(current))
+
+    def remove(self, *names: TopicPartition) -> Removals:
+        """Close logs and rename their directories. See ``LogManager.remove``."""
+        with self._lock:
+            homes = {name: self._homes.pop(name) for name in names if name in self._homes}
+            self._held.subtract(homes.values())
+        outcomes: Removals = {}
+        for manager in self.managers:
+            outcomes |= manager.remove(*(name for name, home in homes.items() if home is manager))
+        return outcomes
 
     def strays(self) -> list[Stray]:
         """Return the directories of replicas that were removed, and whose topic is known."""

@@ -4,7 +4,7 @@ They also cover logs that are not open yet.
 """
 
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -69,7 +69,7 @@ class DirectoryCheckpoints:
         would come back as a replica that seems to have every record.
         """
         self.unreported[topic_partition] = self.recovery_points.get(topic_partition) or Offset(1)
-        self._forget_high_watermark(topic_partition)
+        self._forget_high_watermarks([topic_partition])
         self.write_recovery_points()
 
     def losses_reported(self) -> None:
@@ -78,18 +78,22 @@ class DirectoryCheckpoints:
             self.unreported.clear()
             self.write_recovery_points()
 
-    def forget(self, topic_partition: TopicPartition) -> None:
-        """Remove all checkpoints of a partition, so that a later log of the same name does not get them."""
-        self.unreported.pop(topic_partition, None)
-        if self.recovery_points.pop(topic_partition, None) is not None:
+    def names(self) -> set[TopicPartition]:
+        """Return the partitions that have an entry in a checkpoint."""
+        return {*self.recovery_points, *self.high_watermarks, *self.log_starts, *self.first_dirty}
+
+    def forget(self, names: Sequence[TopicPartition]) -> None:
+        """Remove all checkpoints of partitions, so that later logs of the same names do not get them."""
+        _drop(self.unreported, names)
+        if _drop(self.recovery_points, names):
             self.write_recovery_points()
-        self._forget_high_watermark(topic_partition)
-        if topic_partition not in self.log_starts and topic_partition not in self.first_dirty:
+        self._forget_high_watermarks(names)
+        if not any(name in self.log_starts or name in self.first_dirty for name in names):
             return  # a new log does not wait for the lock
         with self._starts_lock:
-            if self.log_starts.pop(topic_partition, None) is not None:
+            if _drop(self.log_starts, names):
                 self._log_start_file.write(lambda: dict(self.log_starts))
-            if self.first_dirty.pop(topic_partition, None) is not None:
+            if _drop(self.first_dirty, names):
                 self._cleaned_file.write(lambda: dict(self.first_dirty))
 
     def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
@@ -145,9 +149,14 @@ class DirectoryCheckpoints:
             for name in known.keys() - now.keys():
                 known.pop(name, None)
 
-    def _forget_high_watermark(self, topic_partition: TopicPartition) -> None:
-        if self.high_watermarks.pop(topic_partition, None) is not None:
+    def _forget_high_watermarks(self, names: Sequence[TopicPartition]) -> None:
+        if _drop(self.high_watermarks, names):
             self._high_watermark_file.write(lambda: dict(self.high_watermarks))
+
+
+def _drop(offsets: Offsets, names: Sequence[TopicPartition]) -> int:
+    """Remove entries, and return how many of them existed."""
+    return sum(offsets.pop(name, None) is not None for name in names)
 
 
 def _first_dirty(log: PartitionLog) -> Offset:

@@ -1,7 +1,7 @@
 """One data directory: its partition logs, their checkpoints, and background flushing."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -35,6 +35,9 @@ PARTITION_NAME = re.compile(r"(?P<topic>[a-zA-Z0-9._-]+)-(?P<partition>\d+)")
 
 STRAY_NAME = re.compile(rf"(-(?P<partition>\d+))?\.(?P<topic_id>[A-Za-z0-9_-]{{22}})(\.\d+)?{STRAY_SUFFIX}$")
 """A stray whose topic is unknown does not match, because its name has no topic id."""
+
+Removals = dict[TopicPartition, Path | LogError | OSError]
+"""For each removed partition that had a directory: its new name, or the error."""
 
 
 class Stray(NamedTuple):
@@ -185,33 +188,54 @@ class LogManager:
         """Return the partitions that have a directory, with the topic id stored there (None if unreadable)."""
         found: dict[TopicPartition, TopicId | None] = {}
         for name in self._storage.listdir(self.path):
-            match = PARTITION_NAME.fullmatch(name)
-            if match is None:
-                continue
-            topic_id = None
-            with suppress(CorruptCheckpoint, NotADirectoryError):
-                topic_id = read_partition_metadata(self._storage, self.path / name)
-            found[TopicPartition(match["topic"], int(match["partition"]))] = topic_id
+            if (match := PARTITION_NAME.fullmatch(name)) is not None:
+                found[TopicPartition(match["topic"], int(match["partition"]))] = self._topic_id_in(self.path / name)
         return found
+
+    def _topic_id_in(self, directory: Path) -> TopicId | None:
+        with suppress(CorruptCheckpoint, NotADirectoryError):
+            return read_partition_metadata(self._storage, directory)
+        return None
 
     def set_aside_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
         """Rename each partition directory whose topic id is not the ``current`` one; returns the new names.
 
         Nothing is deleted, because missing or late metadata must not cost records (KAFKA-15391).
         """
-        return [
-            self._set_aside(topic_partition, topic_id)
-            for topic_partition, topic_id in self.on_disk().items()
-            if topic_id is None or current.get(topic_partition) != topic_id
-        ]
-
-    def remove(self, topic_partition: TopicPartition) -> Path | None:
-        """Close a partition's log and rename its directory, after its topic was deleted or its replica moved away.
-
-        Returns the new name, or None if there was no directory.
-        """
         found = self.on_disk()
-        return self._set_aside(topic_partition, found[topic_partition]) if topic_partition in found else None
+        outcomes = self.remove(*(name for name in found if found[name] is None or current.get(name) != found[name]))
+        for outcome in outcomes.values():
+            if not isinstance(outcome, Path):
+                raise outcome
+        return [outcome for outcome in outcomes.values() if isinstance(outcome, Path)]
+
+    def forget_removed(self, current: Container[TopicPartition]) -> None:
+        """Remove the checkpoints of partitions that are not ``current`` and have no directory. Blocks.
+
+        A node that dies in ``remove`` leaves them. A later partition of such a name would count as lost.
+        """
+        unknown = [name for name in self._checkpoints.names() if name not in current]
+        self.forget(*(name for name in unknown if not self._storage.exists(self.path / str(name))))
+
+    def remove(self, *names: TopicPartition) -> Removals:
+        """Close logs and rename their directories, after their topics were deleted or their replicas moved away.
+
+        No other partition's directory is read, and each checkpoint file is written at most once.
+        """
+        outcomes: Removals = {}
+        for name in names:
+            try:
+                if self._storage.exists(directory := self.path / str(name)):
+                    outcomes[name] = self._set_aside(name, self._topic_id_in(directory))
+            except (LogError, OSError) as error:
+                outcomes[name] = error
+        if renamed := [name for name, outcome in outcomes.items() if isinstance(outcome, Path)]:
+            try:
+                self._storage.sync_directory(self.path)
+                self.forget(*renamed)
+            except (LogError, OSError) as error:
+                outcomes |= dict.fromkeys(renamed, error)
+        return outcomes
 
     def strays(self) -> list[Stray]:
         """Return the directories of replicas that were removed, and whose topic is known."""
@@ -230,8 +254,6 @@ class LogManager:
             log.close()
         target = self._free_path(topic_partition, str(topic_id or "unknown"), STRAY_SUFFIX)
         self._storage.replace(self.path / str(topic_partition), target)
-        self._storage.sync_directory(self.path)
-        self.forget(topic_partition)
         if (stray := Stray.at(target)) is not None:
             self._strays[target] = stray._replace(
                 delete_delay_ms=None if log is None else log.config.file_delete_delay_ms
@@ -285,10 +307,10 @@ class LogManager:
                 return path
             number += 1
 
-    def forget(self, topic_partition: TopicPartition) -> None:
-        """Remove the checkpoints of a partition whose log is not in this directory. Blocks. Raises OSError."""
-        self._closed_cleanly.discard(topic_partition)
-        self._checkpoints.forget(topic_partition)
+    def forget(self, *names: TopicPartition) -> None:
+        """Remove the checkpoints of partitions whose logs are not in this directory. Blocks. Raises OSError."""
+        self._closed_cleanly.difference_update(names)
+        self._checkpoints.forget(names)
 
     # Moves between directories (log_move.py)
 

@@ -63,14 +63,10 @@ def test_strays_are_set_aside_and_kept(storage: CrashingStorage) -> None:
     assert storage.read_bytes(stray / f"{0:020}.log") == content
     assert manager.get(PARTITION) is None
     assert manager.get_or_create(PARTITION, OTHER_TOPIC_ID).log_end_offset == 0
-    again = manager.remove(PARTITION)
-    assert again is not None
-    assert again.name == f"orders-0.{OTHER_TOPIC_ID}-stray"
-    assert manager.remove(PARTITION) is None
+    assert manager.remove(PARTITION) == {PARTITION: DATA / f"orders-0.{OTHER_TOPIC_ID}-stray"}
+    assert manager.remove(PARTITION) == {}
     manager.get_or_create(PARTITION, TOPIC_ID)
-    twice = manager.remove(PARTITION)
-    assert twice is not None
-    assert twice.name == f"orders-0.{TOPIC_ID}.2-stray"
+    assert manager.remove(PARTITION) == {PARTITION: DATA / f"orders-0.{TOPIC_ID}.2-stray"}
     assert manager.on_disk() == {other: OTHER_TOPIC_ID}
 
 
@@ -78,8 +74,8 @@ def test_a_stray_of_the_longest_name(storage: CrashingStorage) -> None:
     manager = manager_of(storage)
     long = TopicPartition("t" * 249, 0)
     manager.get_or_create(long, TOPIC_ID)
-    stray = manager.remove(long)
-    assert stray is not None
+    stray = manager.remove(long)[long]
+    assert isinstance(stray, Path)
     assert len(stray.name) == 255
     assert stray.name.endswith("-stray")
 
