@@ -28,7 +28,7 @@ class MetadataApi:
     """Answers Metadata requests.
 
     ``quorum`` returns the quorum leader's node id (or None) and the term. ``wait_applied`` raises TimeoutError.
-    ``barrier`` is the method of ControllerChannel.
+    ``barrier`` is ``ControllerChannel.read_index``.
     """
 
     def __init__(

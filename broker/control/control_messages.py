@@ -59,11 +59,15 @@ class BeatAnswer(msgspec.Struct, frozen=True, tag="beaten"):
 
 
 class Barrier(msgspec.Struct, frozen=True, tag="barrier"):
-    """Asks for a metadata index that covers everything committed before this question."""
+    """Asks for a metadata index that covers everything committed before this question. It costs a log entry."""
+
+
+class ReadIndex(msgspec.Struct, frozen=True, tag="read_index"):
+    """Asks for such an index without a log entry. From level 3 on."""
 
 
 class BarrierAnswer(msgspec.Struct, frozen=True, tag="barred"):
-    """The answer to a ``Barrier``. ``index`` is None if this node does not lead the quorum, or cannot know it now."""
+    """The answer to a ``Barrier`` or ``ReadIndex``. ``index`` is None if this node cannot confirm that it leads."""
 
     index: int | None
 
@@ -78,7 +82,7 @@ class ReportAnswer(msgspec.Struct, frozen=True, tag="logged"):
     """Says that a ``ReportLogs`` was noted."""
 
 
-Ask = Submit | Beat | Barrier | ReportLogs
+Ask = Submit | Beat | Barrier | ReadIndex | ReportLogs
 Answer = SubmitAnswer | BeatAnswer | BarrierAnswer | ReportAnswer
 
 _OF_BROKERS = (

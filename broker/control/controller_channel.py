@@ -35,6 +35,8 @@ COMMANDS_MAX = 1_000
 BARRIERS_MAX = 64
 """Limit of concurrent barrier requests; more of them wait here. With the commands they stay below the limit of a
 control stream."""
+READ_INDEX_LEVEL = 3
+"""Older releases end a stream that brings a ReadIndex."""
 RETRY_S = 0.05
 """Pause between attempts while there is no controller."""
 FIRST_RETRY_S = 0.005
@@ -81,6 +83,9 @@ class Link(Protocol):
     async def barrier(self) -> int | None:
         """Return a metadata index that covers all earlier commits, or None if the controller cannot tell."""
 
+    async def read_index(self) -> int | None:
+        """Return such an index without an entry in the quorum's log. From level 3 on."""
+
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this broker's logs."""
 
@@ -112,6 +117,10 @@ class LocalLink:
         """Return the local controller's answer."""
         return await self._controller.barrier()
 
+    async def read_index(self) -> int | None:
+        """Return the local controller's answer."""
+        return await self._controller.read_index()
+
     async def report_logs(self, report: LogReport) -> None:
         """Hand a report to the local controller."""
         self._controller.note_logs(report)
@@ -139,6 +148,7 @@ class ControllerChannel:
         heartbeat_s: float,
         digest: Callable[[], ImageDigest | None] = lambda: None,
         sealed_level: Callable[[], int] = lambda: 1,
+        level: Callable[[], int] = lambda: 1,
         on_answer: Callable[[HeartbeatAnswer], None] = lambda answer: None,
     ) -> None:
         self._local = local
@@ -148,6 +158,7 @@ class ControllerChannel:
         self._heartbeat_s = heartbeat_s
         self._digest = digest
         self._sealed_level = sealed_level
+        self._level = level  # whose messages may be sent
         self._on_answer = on_answer
         self._link: Link | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
@@ -194,25 +205,35 @@ class ControllerChannel:
             rest_s = min(2 * rest_s, RETRY_S)
 
     async def barrier(self, timeout_s: float) -> int:
-        """Return a metadata index that covers everything committed before this call. Raises ControllerUnavailable."""
+        """Have the quorum commit an empty entry, and return its index. Raises ControllerUnavailable."""
+        return await self._current_index(timeout_s, with_entry=True)
+
+    async def read_index(self, timeout_s: float) -> int:
+        """Return a metadata index that covers everything committed before this call. Raises ControllerUnavailable.
+
+        From level 3 on, this writes nothing to the quorum's log.
+        """
+        return await self._current_index(timeout_s, with_entry=self._level() < READ_INDEX_LEVEL)
+
+    async def _current_index(self, timeout_s: float, *, with_entry: bool) -> int:
         try:
             async with asyncio.timeout(timeout_s), self._barring:
                 while True:
-                    index = await self._ask_barrier()
+                    index = await self._ask_index(with_entry=with_entry)
                     if index is not None:
                         return index
                     await asyncio.sleep(RETRY_S)
         except TimeoutError:
             raise ControllerUnavailable(f"no controller confirmed the current metadata within {timeout_s} s") from None
 
-    async def _ask_barrier(self) -> int | None:
+    async def _ask_index(self, *, with_entry: bool) -> int | None:
         link = await self._connected()
         if link is None:
             return None
         try:
             # None may mean a slow commit. That is no reason to close the stream, which other requests use. The answers
             # to heartbeats say whether this controller still leads.
-            return await link.barrier()
+            return await (link.barrier() if with_entry else link.read_index())
         except LinkLost:
             self._drop(link)
             return None

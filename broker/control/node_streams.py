@@ -125,7 +125,14 @@ class ControlLink(AskingLink[control.Ask, control.Answer]):
 
         Raises LinkLost.
         """
-        answer = await self.ask(control.Barrier())
+        return await self._index(control.Barrier())
+
+    async def read_index(self) -> int | None:
+        """Return an index as ``barrier`` does, without an entry in the quorum's log. Raises LinkLost."""
+        return await self._index(control.ReadIndex())
+
+    async def _index(self, request: control.Barrier | control.ReadIndex) -> int | None:
+        answer = await self.ask(request)
         if not isinstance(answer, control.BarrierAnswer):
             raise LinkLost(f"the controller answered {answer}")
         return answer.index

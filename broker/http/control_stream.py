@@ -41,7 +41,7 @@ class ControlStream(AnsweringStream[control.Ask]):
             if not control.may_submit(self._broker_id, ask.command):
                 raise NotAllowed(f"this broker may not send {ask}"[:300])
             return self._submit(number, ask)
-        return self._bar(number)
+        return self._bar(number, ask)
 
     def _beat(self, number: int, ask: control.Beat) -> None:
         if ask.beat.broker_id != self._broker_id:
@@ -64,8 +64,9 @@ class ControlStream(AnsweringStream[control.Ask]):
         self._controller.note_logs(report)
         await self._send(control.encode(number, control.ReportAnswer()))
 
-    async def _bar(self, number: int) -> None:
-        await self._send(control.encode(number, control.BarrierAnswer(await self._controller.barrier())))
+    async def _bar(self, number: int, ask: control.Barrier | control.ReadIndex) -> None:
+        read = self._controller.read_index if isinstance(ask, control.ReadIndex) else self._controller.barrier
+        await self._send(control.encode(number, control.BarrierAnswer(await read())))
 
     def _left(self) -> None:
         if self._opened_for is not None:

@@ -274,7 +274,7 @@ class Parts(QuorumParts):
             topics=topics,
             quorum=lambda: (quorum.leader_id, quorum.term),
             wait_applied=quorum.wait_applied,
-            barrier=self.channel.barrier,
+            barrier=self.channel.read_index,
             auto_create=settings.auto_create_topics_enable,
         )
         producer_ids = ProducerIds(self.channel, settings.request_timeout_ms / 1000)
@@ -345,7 +345,7 @@ class Parts(QuorumParts):
         return GroupsApi(
             manager=self.manager,
             coordinator=self.groups,
-            barrier=self.channel.barrier,
+            barrier=self.channel.read_index,
             wait_applied=self.quorum.wait_applied,
             join=self.transactions.api.join,
             create_topic=partial(topics.create, auto_created=True),

@@ -36,6 +36,7 @@ from ottla.raft.membership.tail_client import TailAsker
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.image import MetadataImage, empty_image
 from ottla.raft.metadata.image_codec import decode_image, image_pieces
+from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
 
@@ -271,6 +272,7 @@ class QuorumParts(ABC):
             heartbeat_s=self._settings.broker_heartbeat_interval_ms / 1000,
             digest=lambda: self.machine.digest,
             sealed_level=lambda: self.seal.level,
+            level=lambda: level_to_use(self.machine.image),
             on_answer=self._answered,
         )
 

@@ -112,8 +112,31 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="timeout_now"
     term: Term
 
 
+class ConfirmTerm(msgspec.Struct, frozen=True, array_like=True, tag="confirm_term", forbid_unknown_fields=True):
+    """The leader asks whether a voter is still in ``term``, for a read index (Raft thesis, 6.4). From level 3 on."""
+
+    term: Term
+    round: Index
+
+
+class TermConfirmed(msgspec.Struct, frozen=True, array_like=True, tag="term_confirmed", forbid_unknown_fields=True):
+    """The sender was in ``term`` when it got the ConfirmTerm of this round. There is no message for a refusal."""
+
+    term: Term
+    round: Index
+
+
 Message: TypeAlias = (
-    RequestVote | ResponseVote | PreVote | ResponsePreVote | AppendEntries | NextIndex | InstallSnapshot | TimeoutNow
+    RequestVote
+    | ResponseVote
+    | PreVote
+    | ResponsePreVote
+    | AppendEntries
+    | NextIndex
+    | InstallSnapshot
+    | TimeoutNow
+    | ConfirmTerm
+    | TermConfirmed
 )
 
 _ENCODER = msgspec.msgpack.Encoder()

@@ -1,7 +1,7 @@
 """One voter of the metadata quorum: PySyncObj made safe, with log replication (Raft paper, section 5.3).
 
-This extends voting.py, compaction.py and voter_changes.py. It does no I/O: ``receive``, ``connected``, ``propose`` and
-``doTick`` are the inputs, and the transport is the output. Callbacks must not call these methods.
+This extends voting.py, compaction.py, voter_changes.py and read_index.py. It does no I/O: ``receive``, ``connected``,
+``propose`` and ``doTick`` are the inputs, and the transport is the output. Callbacks must not call these methods.
 """
 
 import logging
@@ -13,6 +13,7 @@ from ottla.log.environment.failpoints import failpoint
 
 from .codec import (
     AppendEntries,
+    ConfirmTerm,
     InstallSnapshot,
     Message,
     NextIndex,
@@ -20,11 +21,12 @@ from .codec import (
     RequestVote,
     ResponsePreVote,
     ResponseVote,
+    TermConfirmed,
     TimeoutNow,
 )
 from .pysyncobj_core import NO_OP_COMMAND, RaftInvariantBroken, Role
+from .read_index import ReadIndexRounds
 from .replication import Entry, Progress, Reject, decide_append, majority_index
-from .voter_changes import VoterChanges
 from .wal import WalFull
 
 log = logging.getLogger(__name__)
@@ -39,7 +41,7 @@ its work.
 """
 
 
-class SafeSyncObj(VoterChanges):
+class SafeSyncObj(ReadIndexRounds):
     """A voter or learner; the parameters are those of PySyncObjCore and Compaction.
 
     An exception from its inputs is fatal to the node.
@@ -75,7 +77,8 @@ class SafeSyncObj(VoterChanges):
 
         Heartbeats and their answers alone, most of an idle node's traffic, need none.
         """
-        return self._stirred or self.next_deadline() <= self._clock.monotonic()
+        is_deposed = self._round is not None and not self.is_leader  # its readers must ask the new leader
+        return self._stirred or is_deposed or self.next_deadline() <= self._clock.monotonic()
 
     def _turn(self, now: float) -> None:
         try:
@@ -89,6 +92,7 @@ class SafeSyncObj(VoterChanges):
             self._follow_learners_term()
         self._apply_committed()
         self._append_proposals()
+        self._advance_reads(heartbeat=now >= self._next_heartbeat)
         if self.is_leader:
             if not self._progress:
                 self._next_heartbeat = now + self._timing.heartbeat_s
@@ -123,6 +127,10 @@ class SafeSyncObj(VoterChanges):
                 self._on_response_pre_vote(node, message, now)
             case TimeoutNow():
                 self._on_timeout_now(node, message, now)
+            case ConfirmTerm():
+                self._on_confirm_term(node, message)
+            case TermConfirmed():
+                self._on_term_confirmed(node, message)
 
     def _on_append_entries(self, node: Node, message: AppendEntries, now: float) -> None:
         if message.term < self.term:

@@ -1,4 +1,4 @@
-"""A voter's proposals that have no outcome yet, and the callers who wait for them."""
+"""A voter's proposals and reads that have no outcome yet, and the callers who wait for them."""
 
 import asyncio
 from collections.abc import Callable
@@ -24,6 +24,7 @@ class OpenProposals:
         self._timeout_s = timeout_s
         self._open: dict[asyncio.Future[Applied], None] = {}  # in order
         self._barrier: asyncio.Future[Applied] | None = None  # a no-op that is not in the log yet
+        self._read: asyncio.Future[Applied] | None = None  # the newest read index that the engine was asked for
 
     async def propose(self, core: SafeSyncObj, command: bytes, timeout_s: float | None) -> Proposal:
         """See MetadataQuorum.propose."""
@@ -45,9 +46,21 @@ class OpenProposals:
         if self._barrier is None:
             self._barrier = self._submit(core, b"", no_op=True)
             self._barrier.add_done_callback(_retrieve)
+        return await self._shared_index(self._barrier, timeout_s)
+
+    async def read_index(self, core: SafeSyncObj, timeout_s: float | None) -> int:
+        """See MetadataQuorum.read_index."""
+        if self._read is None or not core.has_queued_read:
+            future = self._read = self._new_future()
+            future.add_done_callback(_retrieve)
+            core.read_index(lambda index: None if future.done() else future.set_result(_read_at(index)))
+            self._wake()
+        return await self._shared_index(self._read, timeout_s)
+
+    async def _shared_index(self, shared: "asyncio.Future[Applied]", timeout_s: float | None) -> int:
         try:
             async with asyncio.timeout(self._timeout_s if timeout_s is None else timeout_s):
-                outcome = await asyncio.shield(self._barrier)
+                outcome = await asyncio.shield(shared)
         except TimeoutError:
             raise QuorumUnavailable("a majority of the voters did not answer in time") from None
         if outcome.error != FAIL_REASON.SUCCESS:
@@ -64,10 +77,14 @@ class OpenProposals:
             if not future.done():
                 future.set_exception(QuorumUnavailable("Raft has stopped on this node"))
 
-    def _submit(self, core: SafeSyncObj, command: bytes, *, no_op: bool) -> "asyncio.Future[Applied]":
+    def _new_future(self) -> "asyncio.Future[Applied]":
         future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
         self._open[future] = None
         future.add_done_callback(lambda done: self._open.pop(done, None))
+        return future
+
+    def _submit(self, core: SafeSyncObj, command: bytes, *, no_op: bool) -> "asyncio.Future[Applied]":
+        future = self._new_future()
         core.propose(command, lambda outcome: None if future.done() else future.set_result(outcome), no_op=no_op)
         self._wake()
         return future
@@ -83,6 +100,10 @@ class OpenProposals:
             return Proposal(Outcome.UNKNOWN, None, None, f"STOPPED: {stopped}")
         finally:
             self._open.pop(future, None)
+
+
+def _read_at(index: int | None) -> Applied:
+    return Applied(0, None, FAIL_REASON.NOT_LEADER) if index is None else Applied(index, None, FAIL_REASON.SUCCESS)
 
 
 def _retrieve(future: "asyncio.Future[Applied]") -> None:

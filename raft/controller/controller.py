@@ -164,10 +164,17 @@ class Controller:
 
     async def barrier(self) -> int | None:
         """Return an index whose state has everything committed before this call; None if this node cannot know it."""
+        return await self._current_index(self._quorum.read_barrier)
+
+    async def read_index(self) -> int | None:
+        """Return an index as ``barrier`` does, without an entry in the quorum's log. From level 3 on."""
+        return await self._current_index(self._quorum.read_index)
+
+    async def _current_index(self, read: Callable[[float], Awaitable[int]]) -> int | None:
         if not self._quorum.is_active:
             return None
         try:
-            return await self._quorum.read_barrier(self._settings.propose_timeout_s)
+            return await read(self._settings.propose_timeout_s)
         except QuorumUnavailable:
             return None
 

@@ -80,6 +80,10 @@ class QuorumPort(Protocol):
         """Return an index whose state includes everything committed before this call."""
         ...
 
+    async def read_index(self, timeout_s: float) -> int:
+        """Return such an index without a log entry. All voters must know level 3."""
+        ...
+
     def add_listener(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` whenever the leader or the applied index has changed."""
         ...

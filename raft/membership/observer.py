@@ -270,6 +270,10 @@ class MetadataObserver:
         """Raise QuorumUnavailable, because only the leader can answer."""
         raise QuorumUnavailable("this node is an observer of the quorum")
 
+    async def read_index(self, timeout_s: float | None = None) -> int:
+        """Raise QuorumUnavailable, because only the leader can answer."""
+        raise QuorumUnavailable("this node is an observer of the quorum")
+
     async def wait_applied(self, index: int, timeout_s: float) -> None:
         """Wait until entry ``index`` is applied on this node. Raises TimeoutError."""
         await self._applied.wait(index, timeout_s)

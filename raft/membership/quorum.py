@@ -363,6 +363,15 @@ class MetadataQuorum:
             raise QuorumUnavailable("this node is not the quorum's leader")
         return await self._proposals.read_barrier(self._core, timeout_s)
 
+    async def read_index(self, timeout_s: float | None = None) -> int:
+        """Return an index as ``read_barrier`` does, but write nothing: a majority confirms this leader's term.
+
+        All voters must know level 3. Raises QuorumUnavailable.
+        """
+        if self._core is None or self._ended or not self._core.is_leader:
+            raise QuorumUnavailable("this node is not the quorum's leader")
+        return await self._proposals.read_index(self._core, timeout_s)
+
     async def wait_applied(self, index: int, timeout_s: float) -> None:
         """Wait until entry ``index`` is applied on this node. Raises TimeoutError."""
         await self._applied.wait(index, timeout_s)

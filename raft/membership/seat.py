@@ -265,6 +265,10 @@ class Seat:
         """See MetadataQuorum.read_barrier."""
         return await self._now.read_barrier(timeout_s)
 
+    async def read_index(self, timeout_s: float | None = None) -> int:
+        """See MetadataQuorum.read_index."""
+        return await self._now.read_index(timeout_s)
+
     async def wait_applied(self, index: int, timeout_s: float) -> None:
         """See MetadataQuorum.wait_applied."""
         await self._applied.wait(index, timeout_s)

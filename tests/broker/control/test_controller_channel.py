@@ -25,6 +25,7 @@ from ..small_quorum import TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum, a_
 OK = Submitted(SubmitOutcome.OK, None, 9, encode_result(Done()))
 UNKNOWN = Submitted(SubmitOutcome.UNKNOWN, None)
 BODY = AllocateProducerIds(1)
+READ_INDEX = 33
 
 
 class FakeLink:
@@ -45,6 +46,9 @@ class FakeLink:
         if isinstance(index, Exception):
             raise index
         return index
+
+    async def read_index(self) -> int | None:
+        return READ_INDEX
 
     async def submit(self, command: Command) -> Submitted:
         self.asked.append(command)
@@ -171,6 +175,15 @@ async def test_what_is_current_only_an_active_controller_says(channel, controlle
     controllers.barriers.append(LinkLost("the leader is gone"))
     with pytest.raises(ControllerUnavailable):
         await channel.barrier(0.01)
+
+
+async def test_a_read_index_is_requested_only_from_level_3_on(channel, controllers):
+    controllers.barriers += [7, 8]
+    channel._level = lambda: 2
+    assert await channel.read_index(5) == 7
+    channel._level = lambda: 3
+    assert await channel.read_index(5) == READ_INDEX
+    assert await channel.barrier(5) == 8
 
 
 async def test_barriers_do_not_crowd_the_control_stream(channel, controllers):

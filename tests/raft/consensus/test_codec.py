@@ -9,6 +9,7 @@ from hypothesis import given, strategies as st
 from ottla.raft.consensus.codec import (
     MAX_MESSAGE_BYTES,
     AppendEntries,
+    ConfirmTerm,
     InstallSnapshot,
     MalformedMessage,
     Message,
@@ -17,6 +18,7 @@ from ottla.raft.consensus.codec import (
     RequestVote,
     ResponsePreVote,
     ResponseVote,
+    TermConfirmed,
     TimeoutNow,
     decode,
     encode,
@@ -44,6 +46,8 @@ messages = st.one_of(
     st.builds(NextIndex, terms, indexes, st.booleans(), st.booleans()),
     st.builds(InstallSnapshot, terms, indexes, terms, indexes, st.integers(0, 2**32 - 1)),
     st.builds(TimeoutNow, terms),
+    st.builds(ConfirmTerm, terms, indexes),
+    st.builds(TermConfirmed, terms, indexes),
 )
 
 

@@ -232,6 +232,16 @@ async def test_concurrent_readers_share_one_entry(tmp_path: Path) -> None:
             await follower.q.read_barrier(WAIT_S)
 
 
+async def test_concurrent_readers_share_one_round_and_write_nothing(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as nodes:
+        leader = await until(nodes, lambda: active(nodes))
+        written = (await leader.q.propose(b"a", WAIT_S)).index
+        assert set(await asyncio.gather(*(leader.q.read_index(WAIT_S) for _ in range(20)))) == {written}
+        assert (leader.q.last_index, leader.q._core._round_number) == (written, 1)
+        with pytest.raises(QuorumUnavailable):
+            await next(node for node in nodes if node is not leader).q.read_index(WAIT_S)
+
+
 async def test_a_large_command_travels_and_a_larger_one_fails(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))

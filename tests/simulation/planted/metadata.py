@@ -88,7 +88,7 @@ METADATA = {
         put(WriteAheadLog, "setCurrentTerm", _hard_state_in_memory), "A term survives a restart", "Raft paper, 5.1"
     ),
     "barrier_without_majority": Bug(
-        put(MetadataQuorum, "read_barrier", _barrier_without_majority),
+        put(MetadataQuorum, "read_index", _barrier_without_majority),
         "A current read asks a majority",
         "Raft paper, 8",
     ),

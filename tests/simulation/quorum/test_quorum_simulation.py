@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from ottla.raft.membership.quorum import MetadataQuorum
+
 from .planted import BUGS
 from .run import Total
 from .story import run_seed
@@ -74,3 +76,11 @@ def test_a_planted_bug_is_found_where_it_was_found_before(name: str) -> None:
         verdict = run_seed(seed)
     assert verdict.error is not None
     assert verdict.error.startswith("Violation"), verdict.error
+
+
+@pytest.mark.parametrize(("seed", "changing"), [(1, False), (4, False), (0, True), (10, True)])
+def test_reads_at_a_read_index_are_linearizable(seed: int, changing: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MetadataQuorum, "read_barrier", MetadataQuorum.read_index)
+    verdict = run_seed(seed, MOVING_S, changing=changing)
+    assert verdict.error is None, verdict.error
+    assert verdict.outcomes["read behind a barrier"] > 0
