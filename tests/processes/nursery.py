@@ -5,6 +5,7 @@ directory and environment of a node, and two files: its log and a pipe, which ge
 """
 
 import asyncio
+import atexit
 import gc
 import json
 import os
@@ -79,8 +80,11 @@ def _requests() -> socket.socket:
     """Begin the process that forks, and return the way to it."""
     ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     command = [sys.executable, "-m", "tests.processes.nursery", str(its.fileno())]
-    subprocess.Popen(command, pass_fds=[its.fileno()], cwd=Path(__file__).parents[2], stdin=subprocess.DEVNULL)
+    root = Path(__file__).parents[2]
+    process = subprocess.Popen(command, pass_fds=[its.fileno()], cwd=root, stdin=subprocess.DEVNULL)
     its.close()
+    atexit.register(process.wait)
+    atexit.register(ours.close)  # runs first, and ends the process
     return ours
 
 

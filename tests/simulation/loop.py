@@ -7,13 +7,17 @@ incarnation only (``b2#3``), so nothing of the old ``b2`` wakes in the new one.
 """
 
 import asyncio
+import contextlib
 import contextvars
+import gc
 import heapq
 import itertools
 import random
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
+
+import aiohttp
 
 from .network import Network, host_of
 from .trace import Trace
@@ -26,6 +30,7 @@ PROCESS: contextvars.ContextVar[str] = contextvars.ContextVar("process", default
 EXECUTOR_DELAY_S = (0.000_05, 0.003)
 SLOW_DISK_CHANCE = 0.01
 SLOW_DISK_S = 0.2
+CLOSE_ATTEMPTS_MAX = 20
 
 
 class SimulationStuck(RuntimeError):
@@ -216,14 +221,49 @@ class SimulatedLoop(asyncio.BaseEventLoop):
     # --- the end -----------------------------------------------------------------------------------------------------
 
     def bury(self) -> None:
-        """Free everything that refers to this loop after the run, and ignore the output of finalizers."""
+        """End all coroutines after the run, free everything that refers to this loop, and close it.
+
+        A suspended coroutine would run its ``finally`` blocks whenever it is collected, and fail there without a loop.
+        """
         self.over = True
         self._dead.update(self._contexts)
         self._ready: deque[asyncio.Handle] = deque(maxlen=0)  # callbacks of finalizers are dropped
+        for task in asyncio.all_tasks(self):
+            _close(task.get_coro())
+        for generator in list(self._asyncgens):
+            with contextlib.suppress(Exception):
+                generator.aclose().send(None)
+        _disable_finalizers(self)
+        self._check = lambda: None
         self._timers.clear()
         self._graveyard.clear()
         self._stopped.clear()
         self.network.bury()
+        self.close()
+
+    def _check_closed(self) -> None:
+        """Do nothing. Finalizers may schedule callbacks after the run, which are dropped."""
+
+
+def _close(coroutine: Any) -> None:
+    """End a coroutine of a killed process. Errors of its ``finally`` blocks have no meaning."""
+    for _ in range(CLOSE_ATTEMPTS_MAX):  # each block that awaits needs another attempt
+        with contextlib.suppress(Exception, asyncio.CancelledError):
+            coroutine.close()
+            return
+
+
+def _disable_finalizers(loop: SimulatedLoop) -> None:
+    """Mark aiohttp's objects of a loop as closed. They warn otherwise, but a killed process closes nothing."""
+    closed = {
+        aiohttp.ClientSession: ("_connector", None),
+        aiohttp.TCPConnector: ("_closed", True),
+        aiohttp.ClientResponse: ("_closed", True),
+        aiohttp.connector.Connection: ("_protocol", None),
+    }
+    for each in gc.get_objects():
+        if type(each) in closed and getattr(each, "_loop", None) is loop:
+            setattr(each, *closed[type(each)])
 
 
 def _is_aiohttps_own(error: Any) -> bool:

@@ -18,6 +18,7 @@ import gc
 import logging
 import sys
 import traceback
+import warnings
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -485,7 +486,8 @@ def _deaf() -> Iterator[None]:
     structlog.configure(processors=[_drop])
     logging.disable()
     try:
-        yield
+        with warnings.catch_warnings(action="ignore"):  # a killed process closes nothing and awaits nothing
+            yield
     finally:
         sys.unraisablehook = hook
         structlog.configure(**logs)

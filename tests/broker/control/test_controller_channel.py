@@ -1,6 +1,7 @@
 """A broker's connection to the controller: every command gets one outcome, in spite of lost links and leaders."""
 
 import asyncio
+import contextlib
 from types import SimpleNamespace
 
 import pytest
@@ -425,5 +426,6 @@ def test_heartbeats_follow_the_clock_unless_their_answers_are_late(answer_s: flo
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(channel.beat_forever(lambda: 0), 0.8)
 
-    loop.run_until_complete(story())
+    with contextlib.closing(loop):
+        loop.run_until_complete(story())
     assert times == pytest.approx(sent_s, abs=0.005)

@@ -1,6 +1,7 @@
 """LogManager: directories, checkpoints, the clean-shutdown marker, flushing and the free-space reserve."""
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable
 from pathlib import Path
@@ -286,7 +287,8 @@ def test_frequent_syncs_share_checkpoints_and_the_last_one_is_not_forgotten(stor
         await asyncio.sleep(1.2)
         flusher.cancel()
 
-    SimulatedLoop(1).run_until_complete(story())
+    with contextlib.closing(SimulatedLoop(1)) as loop:
+        loop.run_until_complete(story())
     assert written == [0, 1, 10, 11]
 
 

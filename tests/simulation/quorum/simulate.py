@@ -2,7 +2,6 @@
 
 import gc
 import traceback
-import warnings
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -53,9 +52,7 @@ def simulate(
                 error = Violation(f"unheard: {loop.problems[:5]}")
             digest, now = loop.trace.digest, loop.now
             world.let_go()
-            with warnings.catch_warnings():
-                warnings.simplefilter("ignore", RuntimeWarning)  # calls that a stopped process had not begun
-                _bury(loop)
+            _bury(loop)
     finally:
         if collecting:
             gc.enable()
