@@ -23,6 +23,7 @@ from .story import ENDS_ONLY, Lived, run_seed
 T = TypeVar("T")
 R = TypeVar("R")
 
+SEEDS_MAX = 200
 OFFSETS = (0, 1000, 2000)
 """The first seeds of the hunts whose median is printed."""
 
@@ -108,29 +109,37 @@ class Again(NamedTuple):
     ``wrong`` has a sentence for each mistake. There is none if only the run with the bug fails, and is repeatable.
     """
 
+    seed: int | None
     found_by: str
     wrong: list[str]
 
 
 def again(bug: str, *, twice: bool = True) -> Again:
-    """Run the recorded catch, and the same seed without the bug."""
+    """Run the recorded catch, and the same seed without the bug.
+
+    Any change of the product's timing changes what a seed does. So if the recorded one misses the bug, others are tried.
+    """
     recorded, wrong = HUNTS[bug], []
     assert recorded.seed is not None
-    first, clean = run_seed(recorded.seed, recorded.config(bug)), run_seed(recorded.seed, recorded.config(None))
-    found_by = _found(first)
-    if not found_by:
-        wrong.append(f"seed {recorded.seed} does not catch it any more")
-    if clean.verdict.valid is not True:
-        wrong.append(f"the clean build fails seed {recorded.seed}: {clean.verdict.bad_error_types}")
-    if twice and run_seed(recorded.seed, recorded.config(bug)).digest != first.digest:
-        wrong.append(f"seed {recorded.seed} gave two different runs")
-    return Again(found_by, wrong)
+    for seed in dict.fromkeys([recorded.seed, *range(SEEDS_MAX)]):
+        first = run_seed(seed, recorded.config(bug))
+        if not (found_by := _found(first)):
+            continue
+        clean = run_seed(seed, recorded.config(None)).verdict
+        if clean.valid is False:
+            wrong.append(f"the clean build fails seed {seed}: {clean.bad_error_types}")
+        elif clean.valid is not True:  # an invalid run proves nothing
+            continue
+        if twice and run_seed(seed, recorded.config(bug)).digest != first.digest:
+            wrong.append(f"seed {seed} gave two different runs")
+        return Again(seed, found_by, wrong)
+    return Again(None, "", [f"no seed below {SEEDS_MAX} catches it any more"])
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of the command."""
     parser.add_argument("--only", default="", help="these bugs, by comma")
-    parser.add_argument("--seeds", default="0:200", help="FIRST:END, at most so many each")
+    parser.add_argument("--seeds", default=f"0:{SEEDS_MAX}", help="FIRST:END, at most so many each")
     parser.add_argument(
         "--hunts", type=int, default=1, choices=(1, 2, 3), help="from so many first seeds, for a median"
     )
@@ -156,9 +165,10 @@ def main(arguments: argparse.Namespace) -> int:
 
 def _rerun(names: list[str], jobs: int) -> int:
     failed = 0
-    for name, (found_by, wrong) in zip(names, _over(again, names, jobs), strict=True):
+    for name, (seed, found_by, wrong) in zip(names, _over(again, names, jobs), strict=True):
         failed += bool(wrong)
-        print(f"{'FAIL' if wrong else 'ok  '} {name:30} {found_by} {'; '.join(wrong)}", flush=True)
+        moved = "" if seed in (None, HUNTS[name].seed) else f"(now seed {seed}) "
+        print(f"{'FAIL' if wrong else 'ok  '} {name:30} {moved}{found_by} {'; '.join(wrong)}", flush=True)
     print(f"{len(names) - failed} recorded catches held, {failed} did not")
     return failed
 
