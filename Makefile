@@ -1,18 +1,34 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
+# docs/contributing.md describes the other tiers of tests: `make quick`, `make test-systems` and `make test-all`.
 # `make upgrade-tools` raises the exact versions that the tests run with (constraints.txt, constraints-lowest.txt).
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: demo test upgrade-tools clean
+.PHONY: demo quick test test-systems test-all upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
 
-# Each of the two short environments keeps only one core busy for most of its time.
+# The checks keep only one core busy, so the tests run beside them.
+CHECKS_AND_TESTS := $(BIN)/tox run-parallel --parallel 2 --parallel-live -e checks,tests
+# Outside of tox, which would hide the settings of npm, Maven and Go from their installation.
+CLIENTS := .tox/tests/bin/python -m tests.compatibility $(if $(CLIENTS_DIR),--clients $(CLIENTS_DIR))
+
+quick: $(BIN)/tox
+	$(CHECKS_AND_TESTS) -- -n 2 -m unit
+
 test: $(BIN)/tox
-	$(BIN)/tox run-parallel --parallel-no-spinner -e checks,lowest
-	$(BIN)/tox run -e tests
+	$(CHECKS_AND_TESTS)
+
+test-systems: $(BIN)/tox
+	$(BIN)/tox run -e tests -- -n 3 -m real_system
+	$(CLIENTS) --ci
+
+# The client matrix runs even if an environment has failed.
+test-all: $(BIN)/tox
+	$(BIN)/tox run -e tests --notest
+	$(BIN)/tox run -e checks,nightly,lowest,chaos-nightly; code=$$?; $(CLIENTS) --no-page && exit $$code
 
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)

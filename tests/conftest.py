@@ -1,4 +1,4 @@
-"""Selects the cases of the default suite. `tox -e nightly` runs all cases.
+"""Selects the tests by their tiers (tiers.py), and sets up what all of them share.
 
 Tests that need a system which is not installed are skipped. With OTTLA_REQUIRE_ALL=1 they fail instead.
 """
@@ -6,15 +6,16 @@ Tests that need a system which is not installed are skipped. With OTTLA_REQUIRE_
 import gc
 import os
 import signal
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from ottla.client.test_cluster.node_thread import hush_logs
 
 from .examples import NIGHTLY
+from .tiers import tiers_of
 
 for _variable in (
     "REQUIRE_ALL",
@@ -26,12 +27,14 @@ for _variable in (
 for _ignored in (signal.SIGHUP, signal.SIGINT):  # under nohup or in the background: the tested programs inherit it
     if signal.getsignal(_ignored) is signal.SIG_IGN:
         signal.signal(_ignored, signal.SIG_DFL if _ignored is signal.SIGHUP else signal.default_int_handler)
-settings.register_profile("no deadline", deadline=None)  # an example takes longer on a busy machine
-settings.load_profile("no deadline")
+# Property tests have the same examples in each run, leave no files, and may take longer on a busy machine.
+settings.register_profile(
+    "repeatable", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.load_profile("repeatable")
 REQUIRE_ALL = os.environ.get("TESTS_REQUIRE_ALL", "0") not in ("", "0")
 NOT_OFFERED = "not offered"
 """The beginning of a reason for a skipped test in which nothing is missing, because the client lacks the function."""
-SIMULATIONS = {"chaos", "simulation"}
 COMPATIBILITY = Path(__file__).parent / "compatibility"
 """The conftest.py of this directory selects its cases itself."""
 
@@ -52,14 +55,12 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out tests that are marked ``slow``, and cases beyond those that ``by_day`` allows.
-
-    A case that is named on the command line is the first one here, and runs.
-    """
-    if NIGHTLY:
-        return
-    seen: dict[tuple[object, ...], list[object]] = {}
-    left = {item for item in items if _is_for_the_night(item, seen) and COMPATIBILITY not in item.path.parents}
+    """Mark each test with its tier, and leave out the nightly ones unless TESTS_NIGHTLY is set."""
+    left = set()
+    for item, tier in tiers_of(items):
+        item.add_marker(tier)
+        if tier == "nightly" and not NIGHTLY and COMPATIBILITY not in item.path.parents:
+            left.add(item)
     items[:] = [item for item in items if item not in left]
     config.hook.pytest_deselected(items=list(left))
 
@@ -73,18 +74,19 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
-    """Free the nodes of a simulation before the tests of another module, which would otherwise lose seconds to it."""
+@pytest.fixture(autouse=True)
+def _garbage_of_the_test(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Collect garbage after each test, so that an unclosed resource fails the test that opened it, not a later one."""
     yield
-    if nextitem is not None and nextitem.path == item.path:
-        return
-    if SIMULATIONS & set(item.path.parts):
-        from .simulation.world import free_silently
+    request.node.funcargs.clear()
+    gc.collect()
 
-        free_silently()
-    if gc.get_freeze_count() == 0:  # tests of the garbage collector show it everything
-        pytest_collection_finish()
+
+@pytest.fixture(autouse=True, scope="module")
+def _garbage_of_the_module() -> Iterator[None]:
+    """Collect what the fixtures of a module leave, and freeze what it has imported."""
+    yield
+    pytest_collection_finish()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -96,20 +98,3 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
         if not reason.startswith(NOT_OFFERED):
             report.outcome, report.longrepr = "failed", f"OTTLA_REQUIRE_ALL is set, but: {reason}"
     return report
-
-
-def _is_for_the_night(item: pytest.Item, seen: dict[tuple[object, ...], list[object]]) -> bool:
-    """Return whether only the nightly run has this case. ``seen`` has the values of each parameter so far, by test."""
-    if item.get_closest_marker("slow") is not None:
-        return True
-    chosen = item.get_closest_marker("by_day")
-    if chosen is None:
-        return False
-    assert isinstance(item, pytest.Function)
-    too_many = False
-    for name, count in chosen.kwargs.items():
-        value, values = item.callspec.params[name], seen.setdefault((item.parent, item.originalname, name), [])
-        if value not in values:
-            values.append(value)
-        too_many |= values.index(value) >= count
-    return too_many

@@ -1,4 +1,4 @@
-"""The number of examples or repetitions in a test: by day fewer than in ``tox -e nightly``."""
+"""The number of examples or repetitions in a test: by day fewer than in ``make test-all``."""
 
 import os
 

@@ -117,7 +117,7 @@ class Again(NamedTuple):
 def again(bug: str, *, twice: bool = True) -> Again:
     """Run the recorded catch, and the same seed without the bug.
 
-    Any change of the product's timing changes what a seed does. So if the recorded one misses the bug, others are tried.
+    Any change of the product's timing changes what a seed does. If the recorded one misses the bug, others are tried.
     """
     recorded, wrong = HUNTS[bug], []
     assert recorded.seed is not None

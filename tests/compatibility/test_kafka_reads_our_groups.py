@@ -41,6 +41,7 @@ from .registry import SHORT_LIVED_JAVA
 JARS = os.environ.get("TESTS_KAFKA_JARS", "")  # conftest.py renames OTTLA_KAFKA_JARS
 
 pytestmark = [
+    pytest.mark.real_system,
     pytest.mark.skipif(not shutil.which("java"), reason="java is not installed"),
     pytest.mark.skipif(
         not Path(JARS).is_dir() or not JARS, reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars"

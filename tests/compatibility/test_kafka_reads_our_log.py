@@ -30,6 +30,7 @@ COMPLAINTS = re.compile(
 )
 
 pytestmark = [
+    pytest.mark.real_system,
     pytest.mark.skipif(not shutil.which("java"), reason="java is not installed"),
     pytest.mark.skipif(
         not Path(JARS).is_dir() or not JARS, reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars"

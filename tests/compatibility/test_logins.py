@@ -269,6 +269,7 @@ def test_librdkafka_gets_its_token_from_the_identity_provider(address: str, issu
     assert not failed
 
 
+@pytest.mark.real_system
 @pytest.mark.skipif(not shutil.which("java"), reason="java is not installed")
 @pytest.mark.skipif(not JARS or not Path(JARS).is_dir(), reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars")
 def test_the_java_client_gets_its_token_from_the_identity_provider(
@@ -291,6 +292,7 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
     assert (ran.returncode, ran.stdout) == (0, "t\n"), ran.stderr
 
 
+@pytest.mark.real_system
 @pytest.mark.skipif(not shutil.which("java"), reason="java is not installed")
 @pytest.mark.skipif(not JARS or not Path(JARS).is_dir(), reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars")
 @pytest.mark.parametrize("tls", [pytest.param(False, marks=pytest.mark.slow, id="plain"), pytest.param(True, id="tls")])

@@ -8,6 +8,12 @@ import pytest
 from tests.connect.postgres_server import postgres
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Mark the tests that use a server."""
+    if "url" in item.fixturenames:
+        item.add_marker("real_system")
+
+
 @pytest.fixture(scope="session")
 def url() -> Iterator[str]:
     """The URL of the server. Modules about other servers have a fixture of the same name."""

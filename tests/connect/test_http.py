@@ -1,6 +1,7 @@
 """HTTP: requests that become records, answers that become records, and records that become requests."""
 
 import asyncio
+import io
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from typing import Any
@@ -68,7 +69,7 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
     async with ClientSession(headers={"Authorization": "Bearer t0ken", "X-Kind": "a"}) as client:
 
         async def post(body: str, **more: Any) -> int:
-            async with client.post(f"http://{address}/in", data=body, **more) as answer:
+            async with client.post(f"http://{address}/in", data=io.BytesIO(body.encode()), **more) as answer:
                 return answer.status
 
         while True:

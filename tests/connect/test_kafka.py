@@ -103,6 +103,7 @@ def read_some(servers: str, count: int) -> None:
 
 
 @limited
+@pytest.mark.real_system
 async def test_a_group_goes_on_with_its_next_record(kafka: str, ottla_cluster: LocalCluster, tmp_path: Path) -> None:
     await asyncio.to_thread(fill, kafka)
     await asyncio.to_thread(read_some, kafka, 5)

@@ -37,6 +37,7 @@ async def until(ledger: MemoryLedger, task: "asyncio.Task[None]", count: int) ->
     return ledger.seen
 
 
+@pytest.mark.real_system
 @limited
 async def test_the_broker_keeps_messages_until_they_are_stored() -> None:
     with mosquitto() as url:

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from aiohttp import ClientSession
 
 from ottla.connect import Record
@@ -14,6 +15,7 @@ from tests.client.time_limit import limited
 from tests.connect.servers import opensearch
 
 
+@pytest.mark.real_system
 async def test_documents_are_those_of_the_last_records() -> None:
     with opensearch() as url:
         await check_documents(url)

@@ -1,5 +1,6 @@
 """Real processes under load become a secured cluster: from mode open through trial to on, without a restart."""
 
+import shutil
 import subprocess
 import threading
 from collections.abc import Callable
@@ -82,6 +83,8 @@ def with_librdkafka(servers: list[str], ca: Path) -> Callable[[Worker], None]:
     return work
 
 
+@pytest.mark.real_system
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 def test_a_loaded_cluster_is_secured(tmp_path: Path) -> None:
     ports = free_ports(6)
     write_secret(tmp_path)

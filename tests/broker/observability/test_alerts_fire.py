@@ -67,6 +67,7 @@ def script(alert: str, minutes: int, series: dict[str, str], labels: dict[str, s
     }
 
 
+@pytest.mark.real_system
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
 @pytest.mark.parametrize("alert", dict.fromkeys(case[0] for case in CASES))
 def test_an_alert_fires_only_when_it_should(alert: str, tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ from tests.processes.harness import free_ports
 PROMETHEUS = shutil.which("prometheus")
 pytestmark = [
     pytest.mark.processes,
+    pytest.mark.real_system,
     pytest.mark.skipif(PROMETHEUS is None, reason="prometheus is not installed"),
 ]
 DEADLINE_S = 60.0

@@ -39,12 +39,14 @@ def test_kills_pauses_and_cuts_lose_nothing(a_room, tmp_path):
     assert lived.effects["cut"]
 
 
+@pytest.mark.real_system
 @pytest.mark.processes
 def test_a_cut_stops_one_direction_and_is_counted(a_room, tmp_path):
     code = room.run_inside("tests.chaos.proc.network_check", [], limit_s=60, output=tmp_path / "output")
     assert code == 0, (tmp_path / "output").read_text()
 
 
+@pytest.mark.real_system
 @pytest.mark.processes
 def test_what_hangs_in_a_room_is_ended(a_room, tmp_path):
     code = room.run_inside("http.server", ["0"], limit_s=0.5, output=tmp_path / "output")

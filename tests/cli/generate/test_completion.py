@@ -31,7 +31,13 @@ ECHO = {
 }
 """Functions that replace the program, so that a test sees the words that the shell passes."""
 INSTALLED = [
-    pytest.param(shell, marks=pytest.mark.skipif(shutil.which(shell) is None, reason=f"{shell} is not installed"))
+    pytest.param(
+        shell,
+        marks=[
+            pytest.mark.skipif(shutil.which(shell) is None, reason=f"{shell} is not installed"),
+            *([] if shell == "bash" else [pytest.mark.real_system]),
+        ],
+    )
     for shell in START
 ]
 ROOT = read_command(typer.main.get_command(make_app()))

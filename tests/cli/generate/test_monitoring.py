@@ -41,6 +41,7 @@ def test_a_machine_has_as_many_processes_as_a_node_accepts(processes: str) -> No
     assert run(["generate", "prometheus", "--nodes", "a", "--processes", processes]) == 2
 
 
+@pytest.mark.real_system
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
 def test_prometheus_accepts_the_files(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["generate", "prometheus", "--nodes", "a,b", "--to", str(tmp_path)]) == 0

@@ -1,0 +1,82 @@
+"""Assigns each test to one tier, which becomes its marker. docs/contributing.md has the command of each tier.
+
+The first rule that fits decides:
+
+nightly       marked ``slow``, or a case beyond those that ``by_day`` allows. Runs only with TESTS_NIGHTLY=1.
+real_system   needs a program that pip does not install: marked so, or in a directory of REAL_SYSTEM_DIRECTORIES.
+unit          tests one package, and its module imports nothing that starts nodes or processes.
+integration   all others.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from functools import cache
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+TESTS = Path(__file__).parent
+TIERS = ("unit", "integration", "real_system", "nightly")
+REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential")
+PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
+INTEGRATION_MODULES = {"subprocess", "ottla.client.testing", "tests.simulation.world"}
+"""Modules that start processes, nodes in threads, or simulated nodes."""
+
+
+def tiers_of(items: Iterable[pytest.Item]) -> Iterator[tuple[pytest.Item, str]]:
+    """Yield each test with its tier. A case that is named on the command line is the first of its test here."""
+    seen: dict[tuple[object, ...], list[object]] = {}
+    for item in items:
+        if item.get_closest_marker("slow") or _is_beyond_by_day(item, seen):
+            yield item, "nightly"
+        elif item.get_closest_marker("real_system") or any(map(item.path.is_relative_to, REAL_SYSTEM_DIRECTORIES)):
+            yield item, "real_system"
+        else:
+            yield item, "unit" if _is_unit_test(item) else "integration"
+
+
+def area_of(path: Path) -> str:
+    """Return the directory of ``tests`` that has this file."""
+    return path.relative_to(TESTS).parts[0]
+
+
+def _is_beyond_by_day(item: pytest.Item, seen: dict[tuple[object, ...], list[object]]) -> bool:
+    """``seen`` has the values of each parameter so far, by test."""
+    chosen = item.get_closest_marker("by_day")
+    if chosen is None:
+        return False
+    assert isinstance(item, pytest.Function)
+    too_many = False
+    for name, count in chosen.kwargs.items():
+        value, values = item.callspec.params[name], seen.setdefault((item.parent, item.originalname, name), [])
+        if value not in values:
+            values.append(value)
+        too_many |= values.index(value) >= count
+    return too_many
+
+
+def _is_unit_test(item: pytest.Item) -> bool:
+    assert isinstance(item, pytest.Function)
+    if item.get_closest_marker("processes") or item.get_closest_marker("integration"):
+        return False
+    return "ottla_cluster" not in item.fixturenames and _is_unit_module(item.module)
+
+
+@cache
+def _is_unit_module(module: ModuleType) -> bool:
+    return area_of(Path(str(module.__file__))) in PACKAGES and INTEGRATION_MODULES.isdisjoint(_imports(module))
+
+
+def _imports(module: ModuleType) -> set[str]:
+    """Return the names of the modules that a test module uses, also through the helper modules of the tests."""
+    found: set[str] = set()
+    unvisited = [module]
+    while unvisited:
+        for value in vars(unvisited.pop()).values():
+            name = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None)
+            if isinstance(name, str) and name not in found:
+                found.add(name)
+                if name.startswith("tests.") and name in sys.modules:
+                    unvisited.append(sys.modules[name])
+    return found
