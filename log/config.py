@@ -6,6 +6,9 @@ import msgspec
 
 _DAY_MS = 24 * 3600 * 1000
 _FOREVER_MS = 2**63 - 1
+_RECORD_BYTES_MAX = 2**31 - 9
+_LZ4_FAST = 9
+"""In Kafka, this level selects the fast compressor, and all others the high compressor."""
 RESTORING = "restoring:"
 """``restore.backup`` begins so until everything is restored."""
 
@@ -21,6 +24,10 @@ class LogConfig(msgspec.Struct, frozen=True):
     max_message_bytes: int = 1048588  # limit of a batch as it is stored
     # codec in which the leader stores batches; "producer": the one in which they come
     compression_type: Literal["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"] = "producer"
+    compression_gzip_level: int = -1
+    compression_lz4_level: int = _LZ4_FAST
+    compression_zstd_level: int = 3
+    max_decompressed_message_bytes: int = _RECORD_BYTES_MAX  # limit of one record in a compressed batch
 
     message_timestamp_type: Literal["CreateTime", "LogAppendTime"] = "CreateTime"
     message_timestamp_before_max_ms: int = _FOREVER_MS  # how old a record may be by this node's clock (KIP-937)
@@ -61,6 +68,13 @@ class LogConfig(msgspec.Struct, frozen=True):
         Kafka has no ``flush``; flush.messages=1 means this.
         """
         return self.flush == "ack" or self.flush_messages == 1
+
+    @property
+    def compression_level(self) -> int | None:
+        """The level for ``compression_type``; None for the codec's default."""
+        if self.compression_type == "lz4":
+            return None if self.compression_lz4_level == _LZ4_FAST else self.compression_lz4_level
+        return {"gzip": self.compression_gzip_level, "zstd": self.compression_zstd_level}.get(self.compression_type)
 
     @property
     def compacts(self) -> bool:

@@ -15,12 +15,15 @@ from ottla.protocol.records import (
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
+    AlterConfigs3,
     AlterGroupConfigs,
+    AlterGroupConfigs2,
     ConfigChange,
     LongConfigChange,
 )
 from ottla.raft.metadata.config_decisions import IllegalConfigs, altered
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, ConfigTables, tables_at
+from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, ConfigTables, tables_at
+from ottla.raft.metadata.config_values import canonical
 from ottla.raft.metadata.group_configs import altered_group
 from ottla.raft.metadata.image import ALL_BROKERS, Topic
 from ottla.raft.metadata.levels import level_to_use
@@ -60,11 +63,12 @@ class ConfigsApi:
 
         Raises Refused: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED ...
         """
-        if request.group is not None:
-            return await self._alter_group(request, request.group)
         image = self._manager.image
         values = {change.key: change.value for change in request.changes if change.op in ("set", "append")}
-        with hint_at_level(level_to_use(image), values, of_topic=request.topic is not None):
+        if request.group is not None:
+            with hint_at_level(level_to_use(image), values, "group"):
+                return await self._alter_group(request, request.group)
+        with hint_at_level(level_to_use(image), values, "broker" if request.topic is None else "topic"):
             _refuse_misplaced(request, tables_at(level_to_use(image)))
             topic = None if request.topic is None else await self._door.topic(request.topic)
             if request.validate_only:
@@ -75,23 +79,26 @@ class ConfigsApi:
 
     async def _alter_group(self, request: AlterConfigsRequest, group: str) -> ConfigsAltered:
         changes = tuple(ConfigChange(change.key, change.op, change.value) for change in request.changes)
+        level = self._door.level
         if not request.validate_only:
-            _, index = await self._door.decide(AlterGroupConfigs(group, changes, request.replace), request.change_id)
+            command = AlterGroupConfigs if level < 3 else AlterGroupConfigs2
+            _, index = await self._door.decide(command(group, changes, request.replace), request.change_id)
             return ConfigsAltered(index)
         image = self._manager.image
         try:
-            altered_group(image.group_configs.get(group, {}), changes, replace=request.replace)
+            altered_group(image.group_configs.get(group, {}), changes, replace=request.replace, level=level)
         except IllegalConfigs as illegal:
             raise Refused(ErrorCode.INVALID_CONFIG, str(illegal)) from illegal
         return ConfigsAltered(image.index)
 
     def _rehearsed(self, request: AlterConfigsRequest, topic: Topic | None) -> ConfigsAltered:
         image = self._manager.image
-        tables = tables_at(level_to_use(image))
+        level = level_to_use(image)
+        tables = tables_at(level)
         rules, what = (tables.broker, "broker") if topic is None else (tables.topic, "topic")
         present = image.broker_configs.get(request.broker, {}) if topic is None else topic.configs
         try:
-            altered(present, _changes(request, level_to_use(image)), rules, what, replace=request.replace)
+            altered(present, _changes(request, level), rules, what, replace=request.replace, level=level)
         except IllegalConfigs as illegal:
             raise Refused(ErrorCode.INVALID_CONFIG, str(illegal)) from illegal
         return ConfigsAltered(image.index)
@@ -103,7 +110,7 @@ class ConfigsApi:
         """
         if request.group is not None:
             own = self._manager.image.group_configs.get(request.group, {})
-            return DescribeConfigsResponse(describe_configs(own, self._settings))
+            return DescribeConfigsResponse(describe_configs(own, self._settings, level_to_use(self._manager.image)))
         if request.topic is not None:
             return DescribeConfigsResponse(await self._of_topic(request.topic))
         if request.broker != ALL_BROKERS and int(request.broker) not in self._manager.image.brokers:
@@ -122,6 +129,7 @@ class ConfigsApi:
         return tuple(
             ConfigEntry(key, setting.value, setting.source, rules[key].kind, rules[key].says)
             for key, setting in settings.items()
+            if key != INTERNAL_SEGMENT_BYTES or setting.source == "topic"
         )
 
     def _of_broker(self, broker: str) -> list[ConfigEntry]:
@@ -131,7 +139,7 @@ class ConfigsApi:
         entries = []
         for key, rule in sorted(tables_at(level_to_use(self._manager.image)).broker.items()):
             source = "broker" if key in own else "cluster" if key in cluster else "default"
-            value = own.get(key, cluster.get(key, rule.default))
+            value = canonical(rule, own.get(key, cluster.get(key, rule.default)))
             entries.append(ConfigEntry(key, value, source, rule.kind, rule.says))
         return entries
 
@@ -161,7 +169,7 @@ def _changes(request: AlterConfigsRequest, level: int) -> tuple[LongConfigChange
 
 def _alteration(request: AlterConfigsRequest, topic: Topic | None, level: int) -> AlterConfigs | AlterConfigs2:
     """Return the newest version of the command that a cluster at this level knows."""
-    command = AlterConfigs if level < 2 else AlterConfigs2
+    command = AlterConfigs if level < 2 else AlterConfigs2 if level < 3 else AlterConfigs3
     changes = _changes(request, level)
     if topic is None:
         return command(None, request.broker, changes, request.replace)

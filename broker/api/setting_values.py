@@ -6,7 +6,7 @@ BOOLEANS = ("true", "false")
 def spelled(value: str, level: int) -> str:
     """Return a boolean in small letters: Python and Ansible write ``False``.
 
-    A cluster at level 1 gets the value as it is, because its quorum answers as the release before.
+    Only level 2 needs this. At level 1 the quorum answers as the first release, and from level 3 on it parses values.
     """
     plain = value.strip().lower()
-    return plain if level > 1 and plain in BOOLEANS else value
+    return plain if level == 2 and plain in BOOLEANS else value

@@ -11,6 +11,7 @@ from ottla.raft.metadata.commands import (
     CreatePartitions,
     CreatePartitionsAssigned,
     CreateTopic3,
+    CreateTopic4,
     CreateTopicWithConfigs,
     DeleteTopic,
 )
@@ -57,7 +58,7 @@ class TopicsApi:
 
     async def _create(self, request: CreateTopicRequest, auto_created: bool) -> TopicChanged:
         body = self._creation(request, auto_created)
-        with hint_at_level(self._door.level, request.configs, of_topic=True):
+        with hint_at_level(self._door.level, request.configs, "topic"):
             if request.validate_only:
                 result, index = self._door.rehearse(partial(create_topic, body=body))
             else:
@@ -70,7 +71,7 @@ class TopicsApi:
         if request.assignments is None:
             partitions = self._default_partitions if partitions is None else partitions
             factor = self._default_replication_factor if factor is None else factor
-        command = CreateTopicWithConfigs if self._door.level < 2 else CreateTopic3
+        command = (CreateTopicWithConfigs, CreateTopic3, CreateTopic4)[self._door.level - 1]
         return command(
             name=request.name,
             topic_id=TopicId(new_id(self._chance)),

@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from ottla.protocol.records import ConfigEntry
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.config_values import canonical
+from ottla.raft.metadata.group_configs import GROUP_CONFIGS, group_configs_at
 
 from ..config import Settings
 from ..queue.limits import value_for_all_groups
@@ -40,14 +41,14 @@ def _parsed(name: str, value: str) -> int | float | str:
     return int(value) / 1000 if name.endswith(".ms") else int(value)
 
 
-def describe_configs(own: Mapping[str, str], settings: Settings) -> tuple[ConfigEntry, ...]:
+def describe_configs(own: Mapping[str, str], settings: Settings, level: int) -> tuple[ConfigEntry, ...]:
     """Return all configs of a group.
 
     One that is not set has the value of the node's setting for all groups, or the default if there is no such setting.
     """
     return tuple(
-        ConfigEntry(name, own[name], "group", rule.kind, rule.says)
+        ConfigEntry(name, canonical(rule, own[name]), "group", rule.kind, rule.says)
         if name in own
         else ConfigEntry(name, value_for_all_groups(settings, name), "default", rule.kind, rule.says)
-        for name, rule in sorted(GROUP_CONFIGS.items())
+        for name, rule in sorted(group_configs_at(level).items())
     )

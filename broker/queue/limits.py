@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.config_values import canonical
+from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 from ..config import Settings
 
@@ -37,14 +38,16 @@ def value_for_all_groups(settings: Settings, name: str) -> str:
 
     The node's setting for ``share.x.ms`` is ``group.share.x.ms``. If there is none, it is the default.
     """
-    return str(getattr(settings, f"group_{name.replace('.', '_')}", GROUP_CONFIGS[name].default))
+    return str(getattr(settings, f"group_{name.replace('.', '_')}", NEWEST_GROUP_CONFIGS[name].default))
 
 
 def share_limits(configs: Mapping[str, str], settings: Settings) -> ShareLimits:
     """Return the limits of a group. ``configs`` are its own ones, which the image has in ``group_configs``."""
 
     def text(name: str) -> str:
-        return configs[name] if name in configs else value_for_all_groups(settings, name)
+        if name in configs:  # level 2 has stored blanks around some values
+            return canonical(NEWEST_GROUP_CONFIGS[name], configs[name])
+        return value_for_all_groups(settings, name)
 
     def seconds(name: str) -> float:
         return int(text(name)) / 1000

@@ -1,6 +1,7 @@
 """The effective configs of a topic on this broker, as in Kafka (KIP-226).
 
-The topic's own value comes first, then this broker's, then the cluster's, then Kafka's default.
+The topic's own value comes first, then this broker's, then the cluster's, then Kafka's default. Values are canonical,
+also if a level below 3 has stored them as they were typed.
 """
 
 from collections.abc import Mapping
@@ -9,7 +10,8 @@ from typing import Any, NamedTuple
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
 from ottla.raft.metadata.config_rules import LONG_MAX
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
+from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, tables_at
+from ottla.raft.metadata.config_values import canonical, elements
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.queue_configs import RETENTION_GROUPS
@@ -20,7 +22,8 @@ _FIELDS: Mapping[str, str] = {
     name: field for name in _RULES if (field := name.replace(".", "_")) in LogConfig.__struct_fields__
 }
 _BY_AGE_AND_SIZE = {"retention.ms": "retention_ms", "retention.bytes": "retention_bytes"}
-_NO_LIMIT = {"retention.ms": -1, "retention.bytes": -1, "flush.messages": LONG_MAX, "flush.ms": LONG_MAX}
+_NEGATIVE, _LARGEST = range(-LONG_MAX - 1, 0), range(LONG_MAX, LONG_MAX + 1)
+_NO_LIMIT = {"retention.ms": _NEGATIVE, "retention.bytes": _NEGATIVE, "flush.messages": _LARGEST, "flush.ms": _LARGEST}
 
 
 class Setting(NamedTuple):
@@ -42,6 +45,8 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
         value, source = _topic_setting(image, topic, broker, name)
         if source != "default":
             fields[field] = _typed(name, value)
+    if INTERNAL_SEGMENT_BYTES in topic.configs:
+        fields["segment_bytes"] = int(topic.configs[INTERNAL_SEGMENT_BYTES])
     if topic.configs.get(RETENTION_GROUPS):  # only what these groups have finished is deleted
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
     return LogConfig(**fields)
@@ -49,7 +54,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
 
 def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: str) -> Setting:
     if name in topic.configs:
-        return Setting(topic.configs[name], "topic")
+        return Setting(canonical(_RULES[name], topic.configs[name]), "topic")
     default = default_setting(image, broker, name)
     if name == "min.insync.replicas" and default.source == "default":
         return Setting(str(image.min_insync(topic)), "default")
@@ -63,7 +68,7 @@ def default_setting(image: MetadataImage, broker: BrokerId, name: str) -> Settin
         for key, source in ((str(broker), "broker"), (ALL_BROKERS, "cluster")):
             configs = image.broker_configs.get(key)
             if configs is not None and broker_name in configs:
-                return Setting(configs[broker_name], source)
+                return Setting(canonical(_RULES[name], configs[broker_name]), source)
     return Setting(_RULES[name].default, "default")
 
 
@@ -71,7 +76,7 @@ def _typed(name: str, text: str) -> object:
     kind = _RULES[name].kind
     if kind in ("int", "long"):
         number = int(text)
-        return None if _NO_LIMIT.get(name) == number else number
+        return None if name in _NO_LIMIT and number in _NO_LIMIT[name] else number
     if kind == "double":
         return float(text)
-    return frozenset(part.strip() for part in text.split(",")) if kind == "list" else text
+    return frozenset(elements(text)) if kind == "list" else text

@@ -317,7 +317,7 @@ class Replica:
         Returns the new offset. Raises Refused. The followers learn it with their next response.
         """
         leader = self.require_leader()
-        if not self.log.config.deletes:
+        if self.log.config.compacts and not self.log.config.deletes:
             raise Refused(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed: cleanup.policy has no delete")
         wanted = leader.high_watermark if offset is None else offset
         if wanted > leader.high_watermark:

@@ -73,7 +73,8 @@ def throttled_partitions(configs: Mapping[str, str], name: str, broker: BrokerId
 
 @lru_cache(maxsize=256)  # a list may name 10,000 partitions, and each of them changes while it moves
 def _partitions_on(broker: BrokerId, replicas: str) -> Container[int]:
-    if replicas == "*":
+    parts = [part for part in replicas.split(",") if part]
+    if parts == ["*"]:
         return range(1 << 31)
-    named = (part.split(":") for part in replicas.split(","))
+    named = (part.split(":") for part in parts)
     return frozenset(int(partition) for partition, replica in named if int(replica) == broker)

@@ -14,7 +14,7 @@ _LENGTH_POSITION = 8
 _LENGTH, _CRC, _ATTRIBUTES = struct.Struct(">i"), struct.Struct(">I"), struct.Struct(">h")
 
 
-def recompressed(data: Buffer, codec: Compression) -> Buffer:
+def recompressed(data: Buffer, codec: Compression, level: int | None = None) -> Buffer:
     """Return the batch in ``data`` with its records in ``codec``. Its times, its producer and its counts stay.
 
     Batches that already have this codec are returned as they are, and so are damaged ones: the log refuses those with
@@ -29,7 +29,7 @@ def recompressed(data: Buffer, codec: Compression) -> Buffer:
         return data
     if present is codec or batch.magic != MAGIC or batch.size_bytes != len(data):
         return data
-    return _with_records(batch, codec, compress(codec, _records(batch)))
+    return _with_records(batch, codec, compress(codec, _records(batch), level))
 
 
 def _records(batch: RecordBatch) -> bytes:

@@ -181,6 +181,10 @@ class CreateTopic3(CreateTopicWithConfigs, frozen=True, forbid_unknown_fields=Tr
     """Create a topic. Version 3 supports the topic configs of level 2."""
 
 
+class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/4"):
+    """Create a topic. Version 4 supports the topic configs of level 3, and parses their values as Kafka does."""
+
+
 class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change to one config (KIP-339). ``append`` and ``subtract`` are for lists; ``delete`` has no value."""
 
@@ -217,12 +221,20 @@ class AlterConfigs2(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag
     replace: bool = False
 
 
+class AlterConfigs3(AlterConfigs2, frozen=True, forbid_unknown_fields=True, tag="AlterConfigs/3"):
+    """Change configs. Version 3 supports those of level 3, and parses their values as Kafka does."""
+
+
 class AlterGroupConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/1"):
     """Change the configs of a group, all of them or none. ``replace`` removes all configs that are not named."""
 
     group_id: Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
     changes: Annotated[tuple[ConfigChange, ...], msgspec.Meta(max_length=64)]
     replace: bool = False
+
+
+class AlterGroupConfigs2(AlterGroupConfigs, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/2"):
+    """Change the configs of a group. Version 2 supports those of level 3, and parses their values as Kafka does."""
 
 
 class DeleteTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="DeleteTopic/1"):
@@ -345,9 +357,12 @@ Body = (
     | CreateTopic
     | CreateTopicWithConfigs
     | CreateTopic3
+    | CreateTopic4
     | AlterConfigs
     | AlterConfigs2
+    | AlterConfigs3
     | AlterGroupConfigs
+    | AlterGroupConfigs2
     | DeleteTopic
     | CreatePartitions
     | CreatePartitionsAssigned

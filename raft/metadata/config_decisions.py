@@ -4,11 +4,13 @@ from collections.abc import Mapping, Sequence
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
 from .config_rules import CLUSTER_ONLY, Rule, why_illegal
-from .config_tables import ConfigTables, tables_at
+from .config_tables import tables_at
+from .config_values import canonical, canonical_configs, elements
 from .decision import Context, Decision, ordered_topics, refuse
 from .election import settle
 from .events import ConfigsChanged, Event, PartitionChanged
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
+from .levels import level_of
 from .results import Done
 
 CONFIGS_MAX = 64
@@ -20,29 +22,35 @@ class IllegalConfigs(ValueError):
 
 def alter_configs(context: Context, body: AlterConfigs | AlterConfigs2) -> Decision:
     """Apply all changes or none. A change of min.insync.replicas also changes which replicas are eligible (KIP-966)."""
-    tables = tables_at(2 if isinstance(body, AlterConfigs2) else 1)
     try:
         if body.topic_id is not None:
-            return _alter_topic(context.image, body, tables)
-        return _alter_broker(context.image, body, tables)
+            return _alter_topic(context.image, body)
+        return _alter_broker(context.image, body)
     except IllegalConfigs as illegal:
         return refuse("INVALID_CONFIG", str(illegal))
 
 
 def altered(
-    present: Mapping[str, str], changes: Sequence[ConfigChange], rules: Mapping[str, Rule], what: str, *, replace: bool
+    present: Mapping[str, str],
+    changes: Sequence[ConfigChange],
+    rules: Mapping[str, Rule],
+    what: str,
+    *,
+    replace: bool,
+    level: int,
 ) -> dict[str, str]:
-    """Return the configs after these changes. Raises IllegalConfigs."""
-    configs = {} if replace else dict(present)
+    """Return the configs after these changes, as a command of this level decides. Raises IllegalConfigs."""
+    configs = {} if replace else dict(present) if level < 3 else canonical_configs(present, rules)
+    changed = _changed if level < 3 else _changed_canonically
     for change in changes:
         if change.key not in rules and change.key not in configs:
             reason = why_illegal({change.key: ""}, rules, what)
             raise IllegalConfigs(reason)
-        value = _changed(configs.get(change.key), change, rules[change.key], what)
+        value = changed(configs.get(change.key), change, rules[change.key], what)
         configs.pop(change.key, None)
         if value is not None:
             configs[change.key] = value
-    if (reason := why_illegal(configs, rules, what)) is not None:
+    if (reason := why_illegal(configs, rules, what, level)) is not None:
         raise IllegalConfigs(reason)
     if len(configs) > CONFIGS_MAX:
         raise IllegalConfigs(f"a {what} has at most {CONFIGS_MAX} configs of its own")
@@ -67,25 +75,39 @@ def _changed(present: str | None, change: ConfigChange, rule: Rule, what: str) -
     return ",".join(parts)
 
 
-def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2, tables: ConfigTables) -> Decision:
+def _changed_canonically(present: str | None, change: ConfigChange, rule: Rule, what: str) -> str | None:
+    if change.op in ("append", "subtract") and rule.kind == "list":
+        parts = elements(rule.default if present is None else present)
+        named = dict.fromkeys(elements(change.value) or [""])
+        if change.op == "subtract":
+            return ",".join(part for part in parts if part not in named)
+        known = set(parts)
+        return canonical(rule, ",".join([*parts, *(part for part in named if part not in known)]))
+    value = _changed(present, change, rule, what)
+    return None if value is None else canonical(rule, value)
+
+
+def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> Decision:
     assert body.topic_id is not None
     topic = image.topic_by_id(body.topic_id)
     if topic is None:
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
-    configs = altered(topic.configs, body.changes, tables.topic, "topic", replace=body.replace)
+    level = level_of(body)
+    configs = altered(topic.configs, body.changes, tables_at(level).topic, "topic", replace=body.replace, level=level)
     defaults = image.broker_configs.get(ALL_BROKERS, {})
     events = _resettled(image, topic, configs, defaults)
     return Decision([ConfigsChanged(topic.topic_id, "", configs), *events], Done())
 
 
-def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2, tables: ConfigTables) -> Decision:
+def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> Decision:
     if body.broker != ALL_BROKERS:
         if int(body.broker) not in image.brokers:
             return refuse("BROKER_ID_NOT_REGISTERED", f"broker {body.broker} is not registered")
         _refuse_cluster_only(body.changes)
     name = str(int(body.broker)) if body.broker else ALL_BROKERS
     present = image.broker_configs.get(name, {})
-    configs = altered(present, body.changes, tables.broker, "broker", replace=body.replace)
+    level = level_of(body)
+    configs = altered(present, body.changes, tables_at(level).broker, "broker", replace=body.replace, level=level)
     events: list[Event] = []
     if not body.broker and any(configs.get(key) != present.get(key) for key in (MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY)):
         for topic in ordered_topics(image):

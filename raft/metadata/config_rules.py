@@ -132,22 +132,19 @@ BROKER_CONFIGS: Mapping[str, Rule] = {
 _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitter.ms", "segment.ms"))
 
 
-def why_illegal(configs: Mapping[str, str], rules: Mapping[str, Rule], what: str) -> str | None:
-    """Return why these configs of a ``what`` ("topic", "broker") are refused, or None.
-
-    Configs without an effect in Ottla are refused.
-    """
+def why_illegal(configs: Mapping[str, str], rules: Mapping[str, Rule], what: str, level: int = 1) -> str | None:
+    """Return why these configs of a ``what`` ("topic", "broker") are refused by a command of this level, or None."""
     for key, value in sorted(configs.items()):
         rule = rules.get(key)
         if rule is None:
             return f"{what} config {key[:100]!a} is not supported; {suggestion(key, sorted(rules))}"
         if (should := rule.why_illegal(value)) is not None:
             return f"{what} config {key} {should}, not {value[:100]!a}"
-    return _why_disagree(configs) if what == "topic" else None
+    return _why_disagree(configs, level) if what == "topic" else None
 
 
-def _why_disagree(configs: Mapping[str, str]) -> str | None:
-    for low, high in _NOT_ABOVE:
+def _why_disagree(configs: Mapping[str, str], level: int) -> str | None:
+    for low, high in _NOT_ABOVE if level < 3 else _NOT_ABOVE[:1]:  # Kafka accepts any jitter
         if low in configs and int(configs[low]) > int(configs.get(high, TOPIC_CONFIGS[high].default)):
             return f"topic config {low} must not be above {high}"
     return None

@@ -5,15 +5,18 @@ The tables of a level never change once it is released, because commands decide 
 
 import re
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from .config_rules import BROKER_CONFIGS, LONG_MAX, TOPIC_CONFIGS, TOPIC_DEFAULTS, Kind, Rule
+from .config_rules import BROKER_CONFIGS, INT_MAX, LONG_MAX, TOPIC_CONFIGS, TOPIC_DEFAULTS, Kind, Rule
+from .config_values import parsed_double
 from .queue_configs import RETENTION_GROUPS, GroupList
 from .schema_configs import SCHEMA_CONFIGS
 
 _REPLICAS = re.compile(r"\A(\*|[0-9]{1,9}:[0-9]{1,9}( *, *[0-9]{1,9}:[0-9]{1,9})*)?\Z")
+_REPLICA = re.compile(r"[0-9]{1,19}:[0-9]{1,19}")
 
 COMPRESSION_TYPE = "compression.type"
+INTERNAL_SEGMENT_BYTES = "internal.segment.bytes"
 RESTORE_BACKUP = "restore.backup"
 _RESTORED = re.compile(r"\A((restoring|restored):[0-9a-f-]{1,100})?\Z")
 
@@ -113,10 +116,102 @@ _LEVEL_2 = ConfigTables(
     defaults={**TOPIC_DEFAULTS, COMPRESSION_TYPE: COMPRESSION_TYPE},
 )
 
-NEWEST_TABLES = _LEVEL_2
+
+class _Ratio(Rule):
+    """A number from 0 to 1 in any notation."""
+
+    __slots__ = ()
+
+    def why_illegal(self, value: str) -> str | None:
+        number = parsed_double(value)
+        return None if number is not None and 0 <= number <= 1 else "is a number from 0 to 1"
+
+
+class _Policies(Rule):
+    """A list of choices that may be empty."""
+
+    __slots__ = ()
+
+    def why_illegal(self, value: str) -> str | None:
+        return super().why_illegal(value) if value else None
+
+
+class _GzipLevel(Rule):
+    """A level of gzip, or -1 for its default."""
+
+    __slots__ = ()
+
+    def why_illegal(self, value: str) -> str | None:
+        return None if value != "0" and super().why_illegal(value) is None else "is a whole number from 1 to 9, or -1"
+
+
+class _SparseReplicaList(Rule):
+    """A ``ReplicaList`` that may have empty elements, as in Kafka."""
+
+    __slots__ = ()
+
+    def why_illegal(self, value: str) -> str | None:
+        parts = [part for part in value.split(",") if part]
+        is_legal = parts == ["*"] or all(map(_REPLICA.fullmatch, parts))
+        return None if is_legal else "is *, empty, or a list of PARTITION:BROKER with commas"
+
+
+def _changed(name: str, kind: type[Rule] = Rule, **fields: Any) -> dict[str, Rule]:
+    return {name: kind(**(_LEVEL_2.topic[name]._asdict() | fields))}
+
+
+def _switch(says: str) -> Rule:
+    return Rule("boolean", "false", choices=("false", "true"), says=says)
+
+
+_NO_TIERS = "no effect, as there is no remote storage"
+_TOPIC_3: Mapping[str, Rule] = {
+    **_LEVEL_2.topic,
+    **_changed("cleanup.policy", _Policies, says="delete what is old, compact by key, both, or empty: keep all"),
+    **_changed("follower.replication.throttled.replicas", _SparseReplicaList),
+    **_changed("leader.replication.throttled.replicas", _SparseReplicaList),
+    **_changed("max.message.bytes", low=0),
+    **_changed("min.cleanable.dirty.ratio", _Ratio),
+    **_changed("retention.bytes", low=-LONG_MAX - 1),
+    **_changed("segment.index.bytes", low=4),
+    "compression.gzip.level": _GzipLevel("int", "-1", -1, 9, says="level at which brokers compress with gzip"),
+    "compression.lz4.level": Rule("int", "9", 1, 17, says="level at which brokers compress with lz4"),
+    "compression.zstd.level": Rule("int", "3", -131072, 22, says="level at which brokers compress with zstd"),
+    "errors.deadletterqueue.group.enable": _switch("no effect: every topic named dlq.* may take dead letters"),
+    INTERNAL_SEGMENT_BYTES: _LEVEL_2.topic["segment.bytes"]._replace(says="replaces segment.bytes; for tests"),
+    "local.retention.bytes": Rule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
+    "local.retention.ms": Rule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
+    "max.decompressed.message.bytes": Rule(
+        "int", str(INT_MAX - 8), 1, INT_MAX - 8, says="the largest record in a compressed batch"
+    ),
+    "preallocate": _switch("no effect: segments grow as they are written"),
+    "remote.copy.lag.bytes": Rule("long", "-1", -1, LONG_MAX, says=_NO_TIERS),
+    "remote.copy.lag.ms": Rule("long", "0", -1, LONG_MAX, says=_NO_TIERS),
+    "remote.log.copy.disable": _switch(_NO_TIERS),
+    "remote.log.delete.on.disable": _switch(_NO_TIERS),
+}
+_DEFAULTS_3: Mapping[str, str] = {
+    **_LEVEL_2.defaults,
+    **{f"compression.{codec}.level": f"compression.{codec}.level" for codec in ("gzip", "lz4", "zstd")},
+    "log.local.retention.bytes": "local.retention.bytes",
+    "log.local.retention.ms": "local.retention.ms",
+    "log.preallocate": "preallocate",
+    "log.remote.copy.lag.bytes": "remote.copy.lag.bytes",
+    "log.remote.copy.lag.ms": "remote.copy.lag.ms",
+    "max.decompressed.message.bytes": "max.decompressed.message.bytes",
+    "unclean.leader.election.enable": "unclean.leader.election.enable",
+}
+_LEVEL_3 = ConfigTables(
+    topic=_TOPIC_3,
+    broker={**_LEVEL_2.broker, **{name: _TOPIC_3[topic_name] for name, topic_name in _DEFAULTS_3.items()}},
+    defaults=_DEFAULTS_3,
+)
+"""Its rules judge canonical values (config_values.py)."""
+
+NEWEST_TABLES = _LEVEL_3
 """The tables of the newest level that this release knows."""
 
 
 def tables_at(level: int) -> ConfigTables:
     """Return the tables by which a cluster at this level decides."""
-    return _LEVEL_1 if level < 2 else _LEVEL_2
+    return _LEVEL_1 if level < 2 else _LEVEL_2 if level < 3 else _LEVEL_3

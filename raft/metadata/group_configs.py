@@ -12,6 +12,7 @@ from .config_decisions import IllegalConfigs, altered
 from .config_rules import Rule
 from .decision import Context, Decision, refuse
 from .events import GroupConfigsChanged
+from .levels import level_of
 from .results import Done
 from .topic_rules import why_illegal_name
 
@@ -20,6 +21,7 @@ GROUPS_MAX = 10_000
 DEAD_LETTERS_PREFIX = "dlq."
 """How the name of each topic with dead letters begins, as with Kafka's defaults."""
 _HOUR_MS = 3_600_000
+_PROTOCOLS = ("consumer", "share", "streams")
 
 
 class _DeadLetterTopic(Rule):
@@ -98,6 +100,19 @@ GROUP_CONFIGS: Mapping[str, Rule] = {
     "streams.num.standby.replicas": Rule("int", "0", 0, 2, says="copies of each task that has state"),
     "streams.session.timeout.ms": _times(45_000, 1_000, "a silent member of the streams protocol is excluded"),
 }
+"""The configs of level 2."""
+
+_AT_ONCE = "no effect: the coordinator computes each assignment at once"
+NEWEST_GROUP_CONFIGS: Mapping[str, Rule] = {
+    **GROUP_CONFIGS,
+    **{f"{name}.assignment.interval.ms": _times(0, 0, _AT_ONCE) for name in _PROTOCOLS},
+    **{f"{name}.assignor.offload.enable": _choice("false true", _AT_ONCE, "boolean") for name in _PROTOCOLS},
+}
+
+
+def group_configs_at(level: int) -> Mapping[str, Rule]:
+    """Return the rules by which a cluster at this level decides."""
+    return GROUP_CONFIGS if level < 3 else NEWEST_GROUP_CONFIGS
 
 
 def alter_group_configs(context: Context, body: AlterGroupConfigs) -> Decision:
@@ -106,16 +121,20 @@ def alter_group_configs(context: Context, body: AlterGroupConfigs) -> Decision:
     if body.group_id not in present and len(present) >= GROUPS_MAX:
         return refuse("POLICY_VIOLATION", f"{GROUPS_MAX} groups already have configs of their own")
     try:
-        configs = altered_group(present.get(body.group_id, {}), body.changes, replace=body.replace)
+        configs = altered_group(
+            present.get(body.group_id, {}), body.changes, replace=body.replace, level=level_of(body)
+        )
     except IllegalConfigs as illegal:
         return refuse("INVALID_CONFIG", str(illegal))
     return Decision([GroupConfigsChanged(body.group_id, configs)], Done())
 
 
-def altered_group(present: Mapping[str, str], changes: Sequence[ConfigChange], *, replace: bool) -> dict[str, str]:
+def altered_group(
+    present: Mapping[str, str], changes: Sequence[ConfigChange], *, replace: bool, level: int
+) -> dict[str, str]:
     """Return a group's configs after these changes. Raises IllegalConfigs."""
-    configs = altered(present, changes, GROUP_CONFIGS, "group", replace=replace)
-    for protocol in ("consumer", "share", "streams"):
+    configs = altered(present, changes, group_configs_at(level), "group", replace=replace, level=level)
+    for protocol in _PROTOCOLS:
         beat, session = f"{protocol}.heartbeat.interval.ms", f"{protocol}.session.timeout.ms"
         values = [int(configs.get(key, GROUP_CONFIGS[key].default)) for key in (beat, session)]
         if values[0] >= values[1]:

@@ -10,9 +10,12 @@ from typing import get_args
 from ..peers.levels import KNOWN
 from .commands import (
     AlterConfigs2,
+    AlterConfigs3,
     AlterGroupConfigs,
+    AlterGroupConfigs2,
     Body,
     CreateTopic3,
+    CreateTopic4,
     OpenLevel,
     RegisterBroker4,
     ReplicasReturn,
@@ -35,7 +38,7 @@ _COMMANDS: Mapping[type, int] = dict.fromkeys(
         *get_args(SecurityCommand),
     ),
     2,
-)
+) | dict.fromkeys((AlterConfigs3, AlterGroupConfigs2, CreateTopic4), 3)
 
 
 def level_of(body: Body) -> int:

@@ -8,11 +8,13 @@ from .commands import (
     CreatePartitionsAssigned,
     CreateTopic,
     CreateTopic3,
+    CreateTopic4,
     CreateTopicWithConfigs,
     DeleteTopic,
 )
 from .config_rules import TOPIC_CONFIGS, why_illegal
 from .config_tables import tables_at
+from .config_values import canonical_configs
 from .decision import Context, Decision, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .image import MetadataImage, Partition, Topic
@@ -46,12 +48,13 @@ def create_topic(context: Context, body: CreateTopic) -> Decision:
         if body.auto_created:
             return Decision((), _creation(present, created=False))
         return refuse("TOPIC_ALREADY_EXISTS", f"topic {body.name!a} already exists")
-    if (reason := _why_illegal_configs(body)) is not None:
+    configs = canonical_configs(body.configs, tables_at(3).topic) if isinstance(body, CreateTopic4) else body.configs
+    if (reason := _why_illegal_configs(body, configs)) is not None:
         return refuse("INVALID_CONFIG", reason)
     replicas = _assigned(context, body) if body.assignments is not None else _placed(context, body)
     if isinstance(replicas, Decision):
         return replicas
-    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas), dict(body.configs))
+    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas), dict(configs))
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 
 
@@ -111,12 +114,14 @@ def _why_unassignable_more(image: MetadataImage, topic: Topic, body: CreateParti
     return None
 
 
-def _why_illegal_configs(body: CreateTopic) -> str | None:
+def _why_illegal_configs(body: CreateTopic, configs: dict[str, str]) -> str | None:
+    if isinstance(body, CreateTopic4):
+        return why_illegal(configs, tables_at(3).topic, "topic", level=3)
     if isinstance(body, CreateTopic3):
-        return why_illegal(body.configs, tables_at(2).topic, "topic")
+        return why_illegal(configs, tables_at(2).topic, "topic")
     if isinstance(body, CreateTopicWithConfigs):
-        return why_illegal(body.configs, TOPIC_CONFIGS, "topic")
-    return why_illegal_in_version_1(body.configs)
+        return why_illegal(configs, TOPIC_CONFIGS, "topic")
+    return why_illegal_in_version_1(configs)
 
 
 def _again(image: MetadataImage, body: CreateTopic) -> Decision:

@@ -6,7 +6,7 @@ from pathlib import Path
 from ottla.broker.config import Settings, load_settings, setting_name
 from ottla.cli.app import make_app
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, Fixed
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -19,7 +19,7 @@ NODE, TOPIC, SHARE_GROUP, RUNNING = (
 def _rows(section: str = NODE) -> dict[str, list[str]]:
     """Return the tables of a section: for each setting, the cells behind it."""
     text = (DOCS / "configuration.md").read_text().split(section, 1)[1].split("\n## ", 1)[0]
-    lines = re.findall(r"^\| `([a-z.]+)` \| (.*) \|$", text, re.MULTILINE)
+    lines = re.findall(r"^\| `([a-z0-9.]+)` \| (.*) \|$", text, re.MULTILINE)
     assert len(dict(lines)) == len(lines)
     return {name: cells.split(" | ") for name, cells in lines}
 
@@ -48,7 +48,7 @@ def test_settings_of_share_groups_have_their_defaults() -> None:
     shown = {name: cells[0] for name, cells in _rows(SHARE_GROUP).items()}
     assert shown == {
         name: f"{rule.default or 'none'}{' *' if f'group.{name}' in settings else ''}"
-        for name, rule in GROUP_CONFIGS.items()
+        for name, rule in NEWEST_GROUP_CONFIGS.items()
         if not name.startswith(("consumer.", "streams."))
     }
 

@@ -4,16 +4,9 @@ from pathlib import Path
 
 LISTED = Path(__file__).with_name("kafka_topic_configs.txt")
 """A line NAME=DEFAULT for each setting. `KafkaLog.java configs` prints it."""
-UNKNOWN = (
-    "errors.deadletterqueue.group.enable",
-    "max.decompressed.message.bytes",
-    "remote.copy.lag.bytes",
-    "remote.copy.lag.ms",
-)
-"""Settings of Kafka 4.4 that Ottla does not know."""
 
 
 def kafka_topic_configs() -> dict[str, str]:
     """Return the default of each setting, by name."""
     pairs = (line.split("=", 1) for line in LISTED.read_text().splitlines())
-    return {name: default for name, default in pairs if name not in UNKNOWN}
+    return dict(pairs)

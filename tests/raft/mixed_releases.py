@@ -49,7 +49,7 @@ for line in open(sys.argv[1]):
 """
 
 
-def _command(chance: Random, image: MetadataImage) -> Command:
+def random_command(chance: Random, image: MetadataImage) -> Command:
     """Return a command that may fit the image or not."""
     broker: Any = chance.randint(1, 5)
     epoch: Any = image.brokers[broker].broker_epoch if broker in image.brokers and chance.random() < 0.9 else 0
@@ -96,7 +96,7 @@ def _history(seed: int) -> Iterator[tuple[bytes, MetadataImage]]:
     """Yield each command of a seed, and this release's image after it."""
     chance, machine = Random(seed), MetadataStateMachine(empty_image("c"))
     for index in range(1, COMMANDS + 1):
-        command = encode_command(_command(chance, machine.image))
+        command = encode_command(random_command(chance, machine.image))
         machine.apply(index, 1, command)
         yield command, machine.image
 

@@ -13,7 +13,7 @@ import typer
 from ottla.broker.config import Settings, setting_name
 from ottla.cli.app import make_app
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, Fixed
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 from .compatible import Entry, Surface
 from .python_surface import text_of
@@ -118,7 +118,7 @@ def describe_broker_settings() -> Surface:
 
 def describe_group_settings() -> Surface:
     """Return the settings of a group."""
-    return {name: _rule(rule) for name, rule in GROUP_CONFIGS.items()}
+    return {name: _rule(rule) for name, rule in NEWEST_GROUP_CONFIGS.items()}
 
 
 def _rule(rule: Any) -> Entry:

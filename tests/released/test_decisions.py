@@ -8,6 +8,7 @@ import pytest
 from tests.raft.metadata.test_transcripts import TRANSCRIPTS
 
 from .decisions import FILE, describe_tables, transcript_digest
+from .histories import RECORDED, SEEDS, digest_of_history
 
 RELEASES = {path.parent.name: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob(f"*/{FILE}"))}
 
@@ -23,3 +24,7 @@ def test_the_tables_of_a_released_level_are_unchanged(release: str, level: str) 
 def test_the_transcripts_of_a_release_are_unchanged(release: str) -> None:
     recorded = RELEASES[release]["transcripts"]
     assert {path.name: transcript_digest(path) for path in TRANSCRIPTS if path.name in recorded} == recorded
+
+
+def test_random_commands_at_level_2_are_decided_as_its_release_decided_them() -> None:
+    assert [digest_of_history(seed) for seed in range(SEEDS)] == RECORDED.read_text().split()

@@ -164,9 +164,10 @@ async def is_not_finalized(cluster: Cluster, level: int, old: NodeProcess) -> No
 
 
 async def brokers_compress(cluster: Cluster) -> None:
-    """Check that brokers store batches in the topic's codec, which level 1 does not have."""
+    """Check that brokers store batches in the topic's codec, with a setting that only level 3 has."""
     async with connect(cluster.servers) as client, client.producer() as producer:
-        await client.admin.create_topic("zstd", partitions=1, config={"compression.type": "zstd"})
+        config = {"compression.type": "zstd", "compression.zstd.level": "+6"}
+        await client.admin.create_topic("zstd", partitions=1, config=config)
         await producer.send("zstd", b"1" * 1_000)
     assert await asyncio.to_thread(codecs_of, cluster.kafka_servers, "zstd", 1) == {"zstd"}
 

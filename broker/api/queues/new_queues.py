@@ -2,7 +2,7 @@
 
 from ottla.protocol.queues import OpenQueueRequest
 from ottla.protocol.share_starts import EARLIEST
-from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
+from ottla.raft.metadata.commands import AlterGroupConfigs, AlterGroupConfigs2, ConfigChange
 
 from ...group.coordinator import GroupCoordinator
 from ...replication.replica_manager import ReplicaManager
@@ -34,4 +34,5 @@ class NewQueues:
         known = self._manager.image.group_configs.get(group, {})
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
         if changes:
-            await self._door.decide(AlterGroupConfigs(group, changes), "")
+            command = AlterGroupConfigs if self._door.level < 3 else AlterGroupConfigs2
+            await self._door.decide(command(group, changes), "")

@@ -1,7 +1,10 @@
 """The requests DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
+from ottla.log.model import BrokerId
+from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import (
     AlterConfigsRequest,
@@ -12,8 +15,9 @@ from ottla.protocol.records import (
     DescribeConfigsResponse,
 )
 from ottla.raft.metadata.config_rules import CLUSTER_ONLY
-from ottla.raft.metadata.config_tables import ConfigTables, tables_at
-from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.config_tables import tables_at
+from ottla.raft.metadata.group_configs import group_configs_at
+from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.topic_rules import why_illegal_name
 
@@ -23,7 +27,9 @@ from ..codec.entities import Entity, Fields, field, in_turns, repeated
 from ..codec.header import Header
 from ..codec.sources import BROKER, GROUP, TOPIC, config_source, config_type
 from ..versions import ApiKey
-from ..view import BrokerView, failed
+from ..view import BrokerView, failed, told_host
+from . import config_synonyms
+from .config_synonyms import Synonym
 
 _OPERATIONS = ("set", "delete", "append", "subtract")
 
@@ -56,27 +62,49 @@ async def describe_configs(view: BrokerView, caller: Caller, header: Header, req
     Repeated resources are described once, so that a short request cannot cause a huge response.
     """
     asked = dict.fromkeys(request.resources)
-    return {"results": [await _described(view, resource, request) async for resource in in_turns(asked)]}
+    return {"results": [await _described(view, caller, resource, request) async for resource in in_turns(asked)]}
 
 
-async def _described(view: BrokerView, resource: Entity, request: Entity) -> Fields:
-    configs: Sequence[ConfigEntry] = ()
+async def _described(view: BrokerView, caller: Caller, resource: Entity, request: Entity) -> Fields:
+    configs: list[Fields] = []
     error, message = ErrorCode.NONE, None
     try:
-        whose = _Resource(resource)
-        asked = DescribeConfigsRequest(whose.topic, whose.broker, whose.group)
-        configs = (await view.ask(asked, DescribeConfigsResponse)).configs
+        whose, wanted = _Resource(resource), resource.configuration_keys  # empty means all
+        entries = [entry for entry in await _entries(view, caller, whose) if not wanted or entry.name in wanted]
+        synonyms_of = await _synonyms(view, whose) if request.include_synonyms else lambda _: []
+        configs = [_config(entry, synonyms_of(entry), request) for entry in entries]
     except Refused as refused:
         error, message = failed(refused)
         error = _of_description(error, resource.resource_name)
-    wanted = resource.configuration_keys  # empty means all
     return {
         "error_code": error,
         "error_message": message,
         "resource_type": resource.resource_type,
         "resource_name": resource.resource_name,
-        "configs": [_config(config, request) for config in configs if not wanted or config.name in wanted],
+        "configs": configs,
     }
+
+
+async def _entries(view: BrokerView, caller: Caller, whose: _Resource) -> Sequence[ConfigEntry]:
+    asked = DescribeConfigsRequest(whose.topic, whose.broker, whose.group)
+    entries = (await view.ask(asked, DescribeConfigsResponse)).configs
+    if not whose.broker or (broker := view.image.brokers.get(BrokerId(int(whose.broker)))) is None:
+        return entries
+    advertised = {
+        each.name: str(Address(told_host(caller, view.local, broker.broker_id, each.host, broker.host), each.port))
+        for each in broker.listeners
+        if each.name in (KAFKA, KAFKA_EXTERNAL)
+    }
+    return [*entries, *config_synonyms.only_in_kafka(whose.broker, advertised, entries)]
+
+
+async def _synonyms(view: BrokerView, whose: _Resource) -> Callable[[ConfigEntry], list[Synonym]]:
+    if whose.topic is not None:
+        return partial(config_synonyms.of_topic, view.image, view.local)
+    if whose.group is None:
+        return partial(config_synonyms.of_broker, view.image, whose.broker)
+    node = await view.ask(DescribeConfigsRequest(None, str(view.local)), DescribeConfigsResponse)
+    return partial(config_synonyms.of_group, {entry.name: entry for entry in node.configs})
 
 
 def _of_description(error: ErrorCode, name: str) -> ErrorCode:
@@ -86,18 +114,15 @@ def _of_description(error: ErrorCode, name: str) -> ErrorCode:
     return ErrorCode.INVALID_REQUEST if error is ErrorCode.BROKER_ID_NOT_REGISTERED else error
 
 
-def _config(config: ConfigEntry, request: Entity) -> Fields:
-    source = config_source(config.source)
-    value = config.value
-    synonyms = [{"name": config.name, "value": value, "source": source}] if request.include_synonyms else []
+def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: Entity) -> Fields:
     return {
         "name": config.name,
-        "value": value,
+        "value": config.value,
         "read_only": config.read_only,
-        "config_source": source,
+        "config_source": config_source(config.source),
         "is_sensitive": False,
-        "synonyms": synonyms,
-        "config_type": config_type(config.kind),
+        "synonyms": [{"name": name, "value": value, "source": config_source(at)} for name, value, at in synonyms],
+        "config_type": config_type("boolean" if config.name == "unclean.leader.election.enable" else config.kind),
         "documentation": config.says if field(request, "include_documentation", False) else None,
     }
 
@@ -127,8 +152,8 @@ async def _altered(
             raise Refused(ErrorCode.INVALID_REQUEST, "the resource is in the request twice")
         if again := repeated(config.name for config in resource.configs):
             raise Refused(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(again))} is in the request twice")
-        tables = tables_at(level_to_use(view.image))
-        changes = tuple(change for change in map(_change, resource.configs) if not _is_void(change, whose, tables))
+        level = level_to_use(view.image)
+        changes = tuple(change for change in map(_change, resource.configs) if not _is_void(change, whose, level))
         wanted = AlterConfigsRequest(
             whose.topic, whose.broker, changes, replace, bool(request.validate_only), group=whose.group
         )
@@ -153,13 +178,14 @@ def _change(config: Entity) -> ConfigOp:
     return ConfigOp(config.name, operation, "" if operation == "delete" else config.value)  # type: ignore[arg-type]
 
 
-def _is_void(change: ConfigOp, whose: _Resource, tables: ConfigTables) -> bool:
+def _is_void(change: ConfigOp, whose: _Resource, level: int) -> bool:
     """Return whether a change deletes a config that cannot be set there.
 
     The quorum refuses such a change. Kafka ignores it, and its tools delete configs that only some releases know.
     """
     if whose.group is not None:
-        return change.op == "delete" and change.key not in GROUP_CONFIGS
+        return change.op == "delete" and change.key not in group_configs_at(level)
+    tables = tables_at(level)
     rules = tables.broker if whose.topic is None else tables.topic
     return change.op == "delete" and (change.key not in rules or (bool(whose.broker) and change.key in CLUSTER_ONLY))
 

@@ -7,14 +7,16 @@ from ottla.broker.api.configs import ConfigsApi
 from ottla.broker.api.quorum_door import QuorumDoor
 from ottla.broker.config import Settings
 from ottla.broker.observability.log_level import LogLevel
+from ottla.broker.queue.limits import share_limits
 from ottla.broker.replication.log_configs import log_config, topic_settings
 from ottla.broker.replication.replica import Refused
+from ottla.broker.replication.throttle import throttled_partitions
 from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
-from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic3, CreateTopicWithConfigs
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
+from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic3, CreateTopic4, CreateTopicWithConfigs
+from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.results import Refused as QuorumRefused
 
 from ...compatibility.topic_configs import kafka_topic_configs
@@ -23,7 +25,7 @@ from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
 
 def create(quorum: SmallQuorum, **configs: str) -> None:
     named = {key.replace("_", "."): value for key, value in configs.items()}
-    command = CreateTopicWithConfigs if quorum.image.feature_level < 2 else CreateTopic3
+    command = (CreateTopicWithConfigs, CreateTopic3, CreateTopic4)[quorum.image.feature_level - 1]
     result = quorum.decide(command("t", TOPIC, assignments=((A,),), configs=named))
     assert not isinstance(result, QuorumRefused), result
 
@@ -34,11 +36,10 @@ def alter(quorum: SmallQuorum, broker: str | None, **configs: str) -> None:
     assert not isinstance(result, QuorumRefused), result
 
 
-@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("level", [1, 2, 3])
 def test_our_defaults_are_the_rules_defaults(level: int) -> None:
     quorum = SmallQuorum(A)
-    if level == 2:
-        quorum.finalize()
+    quorum.finalize(level)
     create(quorum, **{key.replace(".", "_"): rule.default for key, rule in tables_at(level).topic.items()})
     assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig()
 
@@ -208,9 +209,9 @@ LATER = [
 ]
 
 
-def finalize(api: ConfigsApi) -> None:
+def finalize(api: ConfigsApi, level: int = 2) -> None:
     channel = api._door._channel
-    channel.quorum.finalize()  # type: ignore[attr-defined]
+    channel.quorum.finalize(level)  # type: ignore[attr-defined]
     api._manager.image = channel.quorum.image  # type: ignore[attr-defined]
 
 
@@ -227,13 +228,61 @@ async def test_a_setting_of_level_2_tells_how_to_get_there_and_is_taken_there(
         await api.alter(msgspec.structs.replace(request, validate_only=dry))
     told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(topic))).configs}
     assert (told[key].value, told[key].source) == (value, "cluster" if topic is None else "topic")
-    assert set(told) == set(NEWEST_TABLES.broker if topic is None else NEWEST_TABLES.topic)
+    assert set(told) == set(tables_at(2).broker if topic is None else tables_at(2).topic)
+
+
+@pytest.mark.parametrize(
+    ("whose", "key", "value", "shown"),
+    [
+        ({"topic": "t"}, "retention.ms", " +5", "5"),
+        ({"topic": "t"}, "preallocate", "True", "true"),
+        ({"topic": "t"}, "internal.segment.bytes", "100", "100"),
+        ({"topic": None}, "compression.zstd.level", "6", "6"),
+        ({"topic": None, "group": "g"}, "share.renew.acknowledge.enable", "FALSE", "false"),
+    ],
+)
+async def test_a_value_of_level_3_tells_how_to_get_there_and_is_taken_there(
+    api: ConfigsApi, whose: dict[str, str], key: str, value: str, shown: str
+) -> None:
+    finalize(api)
+    request = AlterConfigsRequest(broker="", changes=(ConfigOp(key, "set", value),), **whose)
+    with pytest.raises(Refused, match="needs a cluster of level 3: ottla upgrade finalize"):
+        await api.alter(request)
+    finalize(api, 3)
+    for dry in (True, False):
+        await api.alter(msgspec.structs.replace(request, validate_only=dry))
+    told = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest(**whose))).configs}
+    assert told[key] == shown
+
+
+def test_the_log_understands_the_values_of_level_3() -> None:
+    quorum = SmallQuorum(A)
+    quorum.finalize(3)
+    create(
+        quorum, cleanup_policy="", retention_bytes="-5", min_cleanable_dirty_ratio="1e-4", internal_segment_bytes="99"
+    )
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(
+        cleanup_policy=frozenset(), retention_bytes=None, min_cleanable_dirty_ratio=0.0001, segment_bytes=99
+    )
+
+
+@pytest.mark.parametrize(("value", "throttled"), [("*,", True), ("0:1,,1:2", True), ("00:01", True), (",", False)])
+def test_the_throttle_understands_lists_with_empty_elements(value: str, throttled: bool) -> None:
+    assert (0 in throttled_partitions({"list": value}, "list", A)) is throttled
+
+
+def test_blanks_that_level_2_has_stored_do_not_change_the_meaning() -> None:
+    quorum = SmallQuorum(A)
+    quorum.finalize()
+    create(quorum, flush=" ack", compression_type="gzip ")
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(flush="ack", compression_type="gzip")
+    assert share_limits({"share.isolation.level": " read_committed"}, Settings()).isolation_committed
 
 
 async def test_every_topic_config_of_kafka_is_listed_with_kafkas_default_and_accepts_it(api: ConfigsApi) -> None:
-    finalize(api)
+    finalize(api, 3)
     expected = kafka_topic_configs()
-    assert len(expected) == 33
+    assert len(expected) == 37
     told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
     assert {name: told[name].value for name in expected} == expected
     for name, default in expected.items():
@@ -245,13 +294,13 @@ async def test_every_topic_config_of_kafka_is_listed_with_kafkas_default_and_acc
 
 def test_a_topic_can_be_made_with_all_defaults_of_kafka() -> None:
     quorum = SmallQuorum(A)
-    quorum.finalize()
+    quorum.finalize(3)
     create(quorum, **{name.replace(".", "_"): default for name, default in kafka_topic_configs().items()})
     assert quorum.image.topics["t"].configs == kafka_topic_configs()
 
 
 @pytest.mark.parametrize(
-    ("key", "value"), [("preallocate", "true"), ("retention.ms", "soon"), ("compresion.type", "gzip")]
+    ("key", "value"), [("remote.storage.enable", "true"), ("retention.ms", "soon"), ("compresion.type", "gzip")]
 )
 async def test_what_no_level_takes_is_refused_as_before(api: ConfigsApi, key: str, value: str) -> None:
     changes = (ConfigOp(key, "set", value), ConfigOp("unclean.recovery", "set", "manual"))

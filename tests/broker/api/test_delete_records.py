@@ -124,6 +124,9 @@ async def test_what_is_refused_and_that_the_others_are_done(broker):
     replica.log.config = LogConfig(cleanup_policy=frozenset({"compact"}))
     (refused,) = await delete(broker, (OTHER, 3))
     assert refused.error is ErrorCode.POLICY_VIOLATION
+    replica.log.config = LogConfig(cleanup_policy=frozenset())
+    (without_policy,) = await delete(broker, (OTHER, 0))
+    assert without_policy.error is ErrorCode.NONE
     (unknown,) = await delete(broker, ("X" * 22, 3))
     assert unknown.error is ErrorCode.UNKNOWN_TOPIC_ID
 

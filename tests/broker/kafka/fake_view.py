@@ -40,8 +40,9 @@ class FakeView:
             open_level=1,
             topics={"t": topic},
             topic_names={TOPIC_ID: "t"},
-            brokers={number: SimpleNamespace(rack=None) for number in self._addresses},
+            brokers={number: SimpleNamespace(rack=None, listeners=()) for number in self._addresses},
             group_configs={},
+            broker_configs={},
             topic_by_id=lambda topic_id: topic if topic_id == TOPIC_ID else None,
         )
 

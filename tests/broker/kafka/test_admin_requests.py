@@ -171,7 +171,7 @@ async def test_configs_are_explained_to_who_asks_for_that(wanted: bool) -> None:
         "How long." if wanted else None,
         1,
         5,
-        int(wanted),
+        int(wanted),  # as in Kafka, log.retention.ms is a synonym only if it is set
     )
 
 

@@ -50,7 +50,7 @@ def test_a_setting_of_the_node_counts_for_groups_that_have_no_value_of_their_own
     settings = Settings(group_share_record_lock_duration_ms=9_000, group_share_delivery_count_limit=3)
     limits = share_limits({"share.delivery.count.limit": "4"}, settings)
     assert (limits.lock_s, limits.attempts_max) == (9, 4)
-    described = {entry.name: (entry.value, entry.source) for entry in describe_configs({}, settings)}
+    described = {entry.name: (entry.value, entry.source) for entry in describe_configs({}, settings, 3)}
     assert described["share.record.lock.duration.ms"] == ("9000", "default")
     assert described["share.isolation.level"] == ("read_committed", "default")
 

@@ -1,8 +1,13 @@
-"""`ottla topic show -a` lists every setting that a topic has in Kafka."""
+"""`ottla topic show -a` lists every setting that a topic has in Kafka, and all interfaces take its spellings."""
+
+import json
+from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
 from ottla.cli.main import run
+from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
 from ...compatibility.topic_configs import kafka_topic_configs
@@ -21,4 +26,26 @@ def test_all_settings_are_listed_and_those_that_are_fixed_say_so(
     assert run(["topic", "show", "t", "-a", *servers]) == 0
     listed = [line.split() for line in capsys.readouterr().out.split("\nNAME ", 1)[1].splitlines()[1:]]
     assert {words[0]: "" if words[1] == "topic" else words[1] for words in listed if "topic" in words[1:3]} == expected
-    assert [" ".join(words[3:]) for words in listed if words[0] == "preallocate"] == ["cannot be changed"]
+    assert [" ".join(words[3:]) for words in listed if words[0] == "remote.storage.enable"] == ["cannot be changed"]
+
+
+def test_kafkas_spellings_pass_the_commands_http_and_a_backup(ottla_cluster: LocalCluster, tmp_path: Path) -> None:
+    servers = ("--servers", ",".join(ottla_cluster))
+    typed = ("cleanup.policy=", "retention.ms= +1000000", "min.cleanable.dirty.ratio=.01", "preallocate=TRUE")
+    assert run(["topic", "create", "t", *(f"--config={pair}" for pair in typed), *servers]) == 0
+    assert run(["topic", "set", "t", "remote.copy.lag.ms=1m", "retention.bytes=-5", *servers]) == 0
+    body = json.dumps({"topic": "u", "configs": {"min.cleanable.dirty.ratio": "1e-2", "cleanup.policy": ""}})
+    url = f"http://{ottla_cluster.servers[0]}/v1/topics"
+    urlopen(Request(url, body.encode(), {"content-type": "application/json"}), timeout=30).close()
+    assert run(["backup", "create", str(tmp_path / "b"), *servers]) == 0
+    assert run(["backup", "restore", str(tmp_path / "b"), "--topic", "t", "--as", "old.", *servers]) == 0
+    with sync.connect(ottla_cluster.servers) as client:
+        configs = {topic.name: topic.configs for topic in client.admin.list_topics(current=True)}
+    assert configs["u"] == {"min.cleanable.dirty.ratio": "0.01", "cleanup.policy": ""}
+    assert configs["t"] == configs["u"] | {
+        "retention.ms": "1000000",
+        "preallocate": "true",
+        "remote.copy.lag.ms": "60000",
+        "retention.bytes": "-5",
+    }
+    assert configs["old.t"].items() >= configs["t"].items()

@@ -1,0 +1,95 @@
+"""Random commands at level 2, with odd config values and commands of later levels. aedb104 has decided them once.
+
+    python -m tests.released.histories
+
+This runs the commands of each seed with that release's own code, from the project's history, and records its digests.
+That is needed only if the commands here change.
+"""
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from ottla.raft.metadata import commands as kinds
+from ottla.raft.metadata.commands import Command, ConfigChange, LongConfigChange, encode_command
+from ottla.raft.metadata.config_tables import tables_at
+from ottla.raft.metadata.group_configs import GROUP_CONFIGS
+from ottla.raft.metadata.image import MetadataImage, empty_image
+from ottla.raft.metadata.state_machine import MetadataStateMachine
+from tests.raft.mixed_releases import random_command
+
+from .decisions import VALUES, digest_of
+
+RELEASE, LEVEL = "aedb104", 2
+RECORDED = Path(__file__).parent / RELEASE / "digests.txt"
+SEEDS, COMMANDS = 30, 300
+LATER_NAMES = ("remote.copy.lag.ms", "log.preallocate", "share.assignment.interval.ms")
+REPLAY = """
+import sys
+from ottla.raft.metadata.image import empty_image
+from ottla.raft.metadata.state_machine import MetadataStateMachine
+
+for line in open(sys.argv[1]):
+    machine = MetadataStateMachine(empty_image("c", int(sys.argv[2])))
+    for index, command in enumerate(line.split(), 1):
+        print(machine.apply(index, 1, bytes.fromhex(command)).hex(), end=" ")
+    print(machine.image.digest().hex())
+"""
+
+
+def _config_command(chance: Random) -> Command:
+    def change(rules: Any, kind: type[ConfigChange] = LongConfigChange) -> Any:
+        lists = [name for name in sorted(rules) if rules[name].kind == "list"]
+        name = chance.choice(lists if chance.random() < 0.3 else [*sorted(rules), *LATER_NAMES])
+        return kind(name, chance.choice(("set", "set", "delete", "append", "subtract")), chance.choice(VALUES))
+
+    tables, name = tables_at(LEVEL), chance.choice("abc")
+    topic: Any = name * 22
+    of_topic, of_group = change(tables.topic), change(GROUP_CONFIGS, ConfigChange)
+    configs = {of_topic.key: of_topic.value}
+    bodies: list[kinds.Body] = [
+        kinds.CreateTopic3(name, topic, 1, 1, configs=configs),
+        kinds.CreateTopic3(name, topic, 1, 1, configs={"segment.jitter.ms": "9", "segment.ms": chance.choice("89")}),
+        *[kinds.AlterConfigs2(topic, "", (of_topic,), chance.random() < 0.1)] * 4,
+        kinds.AlterConfigs2(None, chance.choice(("", "1")), (change(tables.broker),)),
+        kinds.AlterGroupConfigs(name, (of_group,)),
+        chance.choice(  # that release does not know these
+            (
+                kinds.CreateTopic4(name, topic, 1, 1, configs=configs),
+                kinds.AlterConfigs3(topic, "", (of_topic,)),
+                kinds.AlterGroupConfigs2(name, (of_group,)),
+            )
+        ),
+    ]
+    return Command(0, None, chance.choice(bodies), chance.choice((None, f"change {chance.random()}")))
+
+
+def _history(seed: int) -> Iterator[tuple[bytes, bytes, MetadataImage]]:
+    """Yield each command of a seed, with this release's result and image."""
+    chance, machine = Random(seed), MetadataStateMachine(empty_image("c", LEVEL))
+    for index in range(1, COMMANDS + 1):
+        is_config = index > 30 and chance.random() < 0.6
+        command = encode_command(_config_command(chance) if is_config else random_command(chance, machine.image))
+        yield command, machine.apply(index, 1, command), machine.image
+
+
+def digest_of_history(seed: int) -> str:
+    """Return a digest of all results and of the last image."""
+    steps = list(_history(seed))
+    return digest_of(" ".join([*(result.hex() for _, result, _ in steps), steps[-1][2].digest().hex()]))
+
+
+def _record() -> None:
+    from tests.upgrade.releases import Release
+
+    with tempfile.TemporaryDirectory() as temporary:
+        commands = Path(temporary) / "commands"
+        commands.write_text("".join(" ".join(c.hex() for c, *_ in _history(seed)) + "\n" for seed in range(SEEDS)))
+        told = Release(RELEASE, Path(temporary)).run("-c", REPLAY, str(commands), str(LEVEL))
+    RECORDED.write_text("".join(f"{digest_of(line)}\n" for line in told.splitlines()))
+
+
+if __name__ == "__main__":
+    _record()
