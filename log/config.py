@@ -83,9 +83,15 @@ class LogConfig(msgspec.Struct, frozen=True):
 
     @property
     def stores_as_sent(self) -> bool:
-        """Whether the leader stores producers' batches without a look at their records."""
-        is_plain = self.compression_type == "producer" and "compact" not in self.cleanup_policy
-        return is_plain and not self.checks_schemas
+        """Whether the topic has no setting for which the leader must read the records of batches."""
+        return self.compression_type == "producer" and not self.has_record_rules
+
+    @property
+    def has_record_rules(self) -> bool:
+        """Whether the topic's settings refuse records that other topics accept."""
+        has_limits = self.message_timestamp_before_max_ms < _FOREVER_MS
+        has_limits |= self.max_decompressed_message_bytes < _RECORD_BYTES_MAX
+        return has_limits or self.compacts or self.checks_schemas
 
     @property
     def checks_schemas(self) -> bool:

@@ -17,6 +17,10 @@ class CorruptBatch(LogError):
     code = "CORRUPT_MESSAGE"
 
 
+class DecompressionLimitExceeded(CorruptBatch):
+    """A batch whose records are larger than its reader allows."""
+
+
 class InvalidBatch(LogError):
     """A well-formed batch that breaks a rule; ``code`` is the error code of that rule."""
 

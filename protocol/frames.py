@@ -19,7 +19,9 @@ from .records import Request, Response
 PREFIX = struct.Struct(">II")
 _PREFIX_BYTES = PREFIX.size
 MAX_FRAME_BYTES = 32 << 20
-"""Limit for both sides: one batch of the largest size that a topic may allow, and some more."""
+"""Limit of a request, unless the node has another ``frame.bytes.max``."""
+RESPONSE_FRAME_BYTES_MAX = 136 << 20
+"""Limit of a response: the largest batch that a node stores with any ``frame.bytes.max``, and other partitions."""
 
 Buffer = bytes | bytearray | memoryview
 JOINED_BYTES_MAX = 8 << 10

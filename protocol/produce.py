@@ -48,6 +48,7 @@ class ProduceResult(Message):
     leader: BrokerId | None = None
     leader_epoch: LeaderEpoch | None = None
     log_append_time_ms: int | None = None  # None: the records keep their own timestamps
+    record_errors: tuple[tuple[int, str], ...] = ()  # index in the batch and reason of each invalid record (KIP-467)
 
 
 class ProduceResponse(Message, tag="produce"):

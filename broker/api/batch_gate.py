@@ -1,32 +1,36 @@
-"""Looks into the batches of topics that need it, before they are appended.
+"""Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
-A compacted topic takes no records without a key, a topic with a ``compression.type`` stores batches in that codec, and
-some topics refuse records without a schema. For this, the broker must decode the batch. A large or compressed one would
-block the event loop, so it is handled in an executor, one at a time for each partition. Later batches of the partition
-wait behind it, because a partition's batches are appended in the order in which they arrive.
+Every batch is validated if it must be compressed anew, or if its topic has a rule for records: compaction needs keys,
+and some topics a schema or recent timestamps. record_sampling.py chooses among the other batches.
+
+A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
+batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.recompression import recompressed
-from ottla.log.batch.records import CODEC_MASK, RecordBatch
-from ottla.log.batch.validation import check_keys
+from ottla.log.batch.record_validation import InvalidRecords, needs_validation, validate_records
+from ottla.log.batch.records import CODEC_MASK, MAX_DECOMPRESSED_BYTES, RecordBatch
+from ottla.log.batch.validation import validated_header
 from ottla.log.config import LogConfig
+from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
-from ottla.log.errors import CorruptBatch, InvalidBatch
+from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.frames import MAX_FRAME_BYTES
 
 from ..replication.replica import Refused, Replica
+from .record_sampling import BatchSource, RecordSampler
 from .schema_gate import Named, SchemaGate, named_in
 
-ON_LOOP_BYTES_MAX = 8 << 10
-"""An uncompressed batch of this size has about a thousand records at most. Checking and compressing them takes less
-than a millisecond."""
+ON_LOOP_BYTES_MAX = 32 << 10
+"""Records of this size, after decompression, are validated and compressed in about a millisecond."""
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""
 
@@ -40,101 +44,158 @@ _CODECS: Mapping[str, Compression | None] = {
     "lz4": Compression.LZ4,
     "zstd": Compression.ZSTD,
 }
-_LOW_ATTRIBUTES = 22  # position of the byte that has the codec
-
-
-class BatchGate:
-    """Checks and encodes batches as their topics demand.
-
-    ``pass_through`` calls ``then`` with the batch to append, or with the reason why it is refused. If possible, it does
-    so at once.
-    """
-
-    def __init__(self, run_blocking: RunBlocking, schemas: SchemaGate) -> None:
-        self._run_blocking = run_blocking
-        self._schemas = schemas
-        self._waiting: WeakKeyDictionary[Replica, deque[tuple[memoryview, Then]]] = WeakKeyDictionary()
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def is_open(self, replica: Replica) -> bool:
-        """Return whether all batches of this partition can be appended at once, as they are."""
-        return replica.log.stores_as_sent and (not self._tasks or replica not in self._waiting)
-
-    def pass_through(self, replica: Replica, batch: memoryview, then: Then) -> None:
-        """Check and encode a batch, and call ``then`` with the outcome.
-
-        A damaged batch passes: the log refuses it with a better reason.
-        """
-        if self.is_open(replica):
-            then(batch)
-            return
-        queue = self._waiting.get(replica)
-        config = replica.log.config
-        if queue is None and _is_quick(batch, config):
-            prepared = _prepared(batch, config)
-            if prepared.schemas is None or self._schemas.knows(replica, prepared.schemas):
-                then(prepared.outcome)
-                return
-        if queue is None:
-            queue = self._waiting[replica] = deque()
-            task = asyncio.create_task(self._drain(replica, queue), name=f"batches-{replica.name}")
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-        if len(queue) >= WAITING_MAX:
-            then(
-                Refused(
-                    ErrorCode.REQUEST_TIMED_OUT,
-                    f"{replica.name} has {WAITING_MAX} batches that must be checked first; try again",
-                )
-            )
-            return
-        queue.append((batch, then))
-
-    async def _drain(self, replica: Replica, queue: deque[tuple[memoryview, Then]]) -> None:
-        try:
-            while queue:
-                outcome = await self._look(replica, queue[0][0])
-                queue.popleft()[1](outcome)
-        finally:  # when the node stops too, every waiting producer gets an answer
-            del self._waiting[replica]
-            for _, then in queue:
-                then(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is no longer served by this broker"))
-
-    async def _look(self, replica: Replica, batch: memoryview) -> memoryview | Refused:
-        config = replica.log.config  # the topic's configs may have changed since the batch came
-        if _is_quick(batch, config):
-            prepared = _prepared(batch, config)
-        else:
-            prepared = await self._run_blocking(lambda: _prepared(batch, config))
-        refused = None if prepared.schemas is None else await self._schemas.check(replica, prepared.schemas)
-        return refused or prepared.outcome
-
-
-def _is_quick(batch: memoryview, config: LogConfig) -> bool:
-    codec = batch[_LOW_ATTRIBUTES] & CODEC_MASK if len(batch) > _LOW_ATTRIBUTES else Compression.NONE
-    if not config.compacts and not config.checks_schemas and _CODECS[config.compression_type] in (None, codec):
-        return True  # there is nothing to do
-    return len(batch) <= ON_LOOP_BYTES_MAX and codec == Compression.NONE
 
 
 class _Prepared(NamedTuple):
     """A batch that is ready to be appended, or the reason why it is refused.
 
-    ``schemas`` lists the schemas that must be found in the registry first.
+    ``schemas`` lists the schemas that must be found in the registry first. ``is_faulty`` means that validation has
+    found what the log would not have noticed: invalid records, or a wrong timestamp in the header.
     """
 
     outcome: memoryview | Refused
     schemas: list[Named] | None = None
+    is_faulty: bool = False
 
 
-def _prepared(batch: memoryview, config: LogConfig) -> _Prepared:
-    codec = _CODECS[config.compression_type]
-    try:
-        if config.compacts:
-            check_keys(RecordBatch.parse(batch))
-        schemas = named_in(batch, config) if config.checks_schemas else None
-        return _Prepared(batch if codec is None else memoryview(recompressed(batch, codec)), schemas)
-    except InvalidBatch as error:
-        return _Prepared(Refused(ErrorCode.named(error.code), str(error)))
-    except CorruptBatch:
-        return _Prepared(batch)  # the header is damaged: the log refuses the batch with the exact reason
+class _Waiting(NamedTuple):
+    batch: memoryview
+    source: BatchSource
+    is_selected: bool  # False: the sampler has not seen it yet
+    then: Then
+
+
+class BatchGate:
+    """The validation of one node. ``counts`` has the number of batches by result, for the metrics.
+
+    No stored batch has more than ``batch_bytes_max``, because followers could not fetch it.
+    """
+
+    def __init__(
+        self,
+        run_blocking: RunBlocking,
+        schemas: SchemaGate,
+        clock: Clock,
+        *,
+        validates_all: bool = False,
+        batch_bytes_max: int = MAX_FRAME_BYTES,
+    ) -> None:
+        self._run_blocking = run_blocking
+        self._schemas = schemas
+        self._clock = clock
+        self._batch_bytes_max = batch_bytes_max
+        self._sampler = RecordSampler(clock.monotonic, validates_all=validates_all)
+        self._waiting: WeakKeyDictionary[Replica, deque[_Waiting]] = WeakKeyDictionary()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.counts = Counter({"valid": 0, "corrected": 0, "refused": 0, "skipped": 0})
+
+    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> memoryview | Refused | None:
+        """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it."""
+        if self._tasks and replica in self._waiting:
+            return None
+        if not self._is_selected(replica, batch, source):
+            return batch
+        prepared = self._prepare_on_loop(batch, replica.log.config)
+        if prepared is None or not (prepared.schemas is None or self._schemas.knows(replica, prepared.schemas)):
+            return None
+        return self._count(prepared, replica, source)
+
+    def defer(self, replica: Replica, batch: memoryview, source: BatchSource, then: Then) -> None:
+        """Call ``then`` with the outcome of a batch that ``admit`` has just returned None for."""
+        queue = self._waiting.get(replica)
+        if queue is None:
+            queue = self._waiting[replica] = deque([_Waiting(batch, source, True, then)])
+            task = asyncio.create_task(self._drain(replica, queue), name=f"batches-{replica.name}")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        elif len(queue) >= WAITING_MAX:
+            message = f"{replica.name} has {WAITING_MAX} batches that must be checked first; try again"
+            then(Refused(ErrorCode.REQUEST_TIMED_OUT, message))
+        else:
+            queue.append(_Waiting(batch, source, False, then))
+
+    def _is_selected(self, replica: Replica, data: memoryview, source: BatchSource) -> bool:
+        try:
+            batch = RecordBatch.parse(data)
+        except CorruptBatch:
+            return True
+        config = replica.log.config
+        if not replica.log.stores_as_sent and (
+            config.has_record_rules or _CODECS[config.compression_type] != batch.attributes & CODEC_MASK
+        ):
+            return True
+        if self._sampler.selects(source, batch) or needs_validation(batch, config, self._clock.now_ms()):
+            return True
+        self.counts["skipped"] += 1
+        return False
+
+    async def _drain(self, replica: Replica, queue: deque[_Waiting]) -> None:
+        try:
+            while queue:
+                outcome = await self._outcome(replica, queue[0])
+                queue.popleft().then(outcome)
+        finally:  # when the node stops too, every waiting producer gets a response
+            del self._waiting[replica]
+            for waiting in queue:
+                message = f"{replica.name} is no longer served by this broker"
+                waiting.then(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
+
+    async def _outcome(self, replica: Replica, waiting: _Waiting) -> memoryview | Refused:
+        batch, source, is_selected, _ = waiting
+        config = replica.log.config  # the topic's configs may have changed since the batch came
+        if not is_selected and not self._is_selected(replica, batch, source):
+            return batch
+        prepared = self._prepare_on_loop(batch, config)
+        if prepared is None:
+            now_ms = self._clock.now_ms()
+            prepared = await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+        if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
+            return refused
+        return self._count(prepared, replica, source)
+
+    def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> memoryview | Refused:
+        outcome = prepared.outcome
+        is_refused = isinstance(outcome, Refused)
+        self.counts["refused" if is_refused else "corrected" if prepared.is_faulty else "valid"] += 1
+        if prepared.is_faulty:
+            problem = f"refused: {outcome}" if is_refused else "stored, with a corrected timestamp in its header"
+            self._sampler.note_faulty(source, str(replica.name), problem)
+        return outcome
+
+    def _prepare_on_loop(self, batch: memoryview, config: LogConfig) -> _Prepared | None:
+        """Return None if the batch is too large for the event loop."""
+        if len(batch) > ON_LOOP_BYTES_MAX:
+            return None
+        try:
+            return self._prepare(batch, config, self._clock.now_ms(), ON_LOOP_BYTES_MAX)
+        except DecompressionLimitExceeded:
+            return None
+
+    def _prepare_large(self, batch: memoryview, config: LogConfig, now_ms: int) -> _Prepared:
+        try:
+            return self._prepare(batch, config, now_ms, MAX_DECOMPRESSED_BYTES)
+        except DecompressionLimitExceeded:
+            message = f"the records have more than {MAX_DECOMPRESSED_BYTES} bytes uncompressed; send smaller batches"
+            return _Prepared(Refused(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
+
+    def _prepare(self, data: memoryview, config: LogConfig, now_ms: int, max_bytes: int) -> _Prepared:
+        """Validate and encode a batch. Changes no state, so any thread may call it."""
+        codec = _CODECS[config.compression_type]
+        try:
+            batch = validated_header(data, config.max_message_bytes)
+        except LogError as error:
+            return _Prepared(Refused(ErrorCode.named(error.code), str(error)))
+        try:
+            stored = memoryview(checked := validate_records(batch, config, now_ms, max_bytes))
+            schemas = named_in(stored, config) if config.checks_schemas else None
+            if codec is not None:
+                stored = memoryview(recompressed(stored, codec, config.compression_level))
+        except DecompressionLimitExceeded:
+            raise
+        except LogError as error:
+            record_errors = error.record_errors if isinstance(error, InvalidRecords) else ()
+            return _Prepared(Refused(ErrorCode.named(error.code), str(error), record_errors), is_faulty=True)
+        if len(stored) > self._batch_bytes_max:
+            message = f"the batch has {len(stored)} bytes in the topic's codec, which is more than frame.bytes.max"
+            return _Prepared(Refused(ErrorCode.MESSAGE_TOO_LARGE, message))
+        return _Prepared(stored, schemas, checked is not batch.buffer)

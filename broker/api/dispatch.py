@@ -44,7 +44,12 @@ from ottla.protocol.records import (
     SaveMetadataRequest,
     SetLevelRequest,
 )
-from ottla.protocol.replicas import AlterReplicaLogDirsRequest, DescribeLogDirsRequest, ReplicaRequest
+from ottla.protocol.replicas import (
+    AlterReplicaLogDirsRequest,
+    DescribeLogDirsRequest,
+    OffsetForLeaderEpochRequest,
+    ReplicaRequest,
+)
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.security.requests import SecurityRequest
 from ottla.protocol.transactions import ListTransactionsRequest, TransactionRequest
@@ -58,6 +63,7 @@ from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.security_log import SecurityLog
+from ..settings import Settings
 from .backup.api import BackupApi
 from .batch_gate import BatchGate
 from .configs import ConfigsApi
@@ -74,6 +80,7 @@ from .produce import PendingProduce
 from .produce_wait import BegunProduce
 from .producer_ids import ProducerIds
 from .queues.jobs import JobsApi
+from .record_sampling import BatchSource
 from .replicas import answer_of_replicas
 from .schema_gate import SchemaGate
 from .security.api import SecurityApi
@@ -112,6 +119,7 @@ class Api:
         security_log: SecurityLog,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
         metrics: Metrics,
+        settings: Settings,
     ) -> None:
         self._manager = manager
         self._metadata = metadata
@@ -137,7 +145,14 @@ class Api:
         self.queues = jobs.queues
         self._describe = describe
         self._metrics = metrics
-        self._gate = BatchGate(manager.run_blocking, SchemaGate(lambda request: self.schemas(request), self.now_s))
+        self._gate = BatchGate(
+            manager.run_blocking,
+            SchemaGate(lambda request: self.schemas(request), self.now_s),
+            manager.clock,
+            validates_all=settings.produce_validation == "all",
+            batch_bytes_max=settings.frame_bytes_max,
+        )
+        metrics.validated_batches = self._gate.counts
         self._transaction_gate = TransactionGate(transactions.join)
         self._deadlines = Deadlines()
         self.new_partitions = NewPartitions(manager)
@@ -158,13 +173,14 @@ class Api:
         self,
         request: ProduceRequest,
         batches: list[memoryview],
+        source: BatchSource,
         *,
         may_be_forgotten: bool = False,
         by_node: bool = False,
     ) -> BegunProduce:
         """Append all batches that can be appended now, in order. ``batches`` has one for each partition."""
         if len(batches) == 1:
-            usual = begin_usual(self._manager, self._gate, request, batches[0], may_be_forgotten)
+            usual = begin_usual(self._manager, self._gate, request, batches[0], source, may_be_forgotten)
             if usual is not None:
                 self._metrics.bytes_in += len(batches[0])
                 return usual
@@ -173,6 +189,7 @@ class Api:
             self._manager,
             self._gate,
             request,
+            source,
             transactions=self._transaction_gate,
             may_be_forgotten=may_be_forgotten,
             by_node=by_node,
@@ -181,10 +198,10 @@ class Api:
         return pending
 
     def begin_usual_produce(
-        self, request: ProduceRequest, batch: memoryview, *, may_be_forgotten: bool
+        self, request: ProduceRequest, batch: memoryview, source: BatchSource, *, may_be_forgotten: bool
     ) -> BegunProduce | None:
         """Do the same as ``begin_produce`` if the request is usual. Otherwise do nothing, and return None."""
-        usual = begin_usual(self._manager, self._gate, request, batch, may_be_forgotten)
+        usual = begin_usual(self._manager, self._gate, request, batch, source, may_be_forgotten)
         if usual is not None:
             self._metrics.bytes_in += len(batch)
         return usual
@@ -227,7 +244,7 @@ class Api:
             self._metrics.answered("fetch", self._manager.clock.monotonic() - started_s)
 
     async def _fetch(self, request: FetchRequest, polls: LongPolls) -> tuple[FetchResponse, Sequence[Content]]:
-        response, parts = await fetch(self._manager, request, polls)
+        response, parts = await fetch(self._manager, request, polls, self.new_partitions)
         self._metrics.bytes_to_consumers += sum(map(len, parts))
         return response, parts
 
@@ -247,8 +264,10 @@ class Api:
     async def _plain(self, request: Request) -> Response:
         match request:
             case ListOffsetsRequest():
+                await self.new_partitions.wait_for_logs(request.partitions)
                 return await list_offsets(self._manager, request)
             case DeleteRecordsRequest():
+                await self.new_partitions.wait_for_logs(request.partitions)
                 return await delete_records(self._manager, request)
             case InitProducerIdRequest():
                 return await self._producer_ids.init_producer_id(request)
@@ -307,6 +326,8 @@ class Api:
         if isinstance(request, SecurityRequest):
             return await self._security.answer(request)
         if isinstance(request, ReplicaRequest):
+            if isinstance(request, OffsetForLeaderEpochRequest):
+                await self.new_partitions.wait_for_logs(request.partitions)
             return answer_of_replicas(self._manager, request)
         raise Refused(ErrorCode.INVALID_REQUEST, f"{type(request).__name__} is not a request for this stream")
 

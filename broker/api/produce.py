@@ -22,6 +22,7 @@ from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 from .batch_gate import BatchGate
 from .produce_wait import WAIT_S_MAX as WAIT_S_MAX, BegunProduce
+from .record_sampling import BatchSource
 from .transaction_gate import TransactionGate
 
 
@@ -37,6 +38,7 @@ class PendingProduce(BegunProduce):
         manager: ReplicaManager,
         gate: BatchGate,
         request: ProduceRequest,
+        source: BatchSource,
         *,
         transactions: TransactionGate | None = None,
         may_be_forgotten: bool = False,
@@ -45,10 +47,10 @@ class PendingProduce(BegunProduce):
         self._by_node = by_node
         self._manager = manager
         self._gate = gate
+        self._source = source
         self._transactions = transactions
         self._request = request
         self._may_be_forgotten = may_be_forgotten
-        self._deferred = 0  # batches that the gate has not let through yet
         self._over = False
         self._results: list[ProduceResult | None] = [None] * len(request.partitions)
         self._waiting: dict[Replica, int] = {}
@@ -72,11 +74,16 @@ class PendingProduce(BegunProduce):
                 self.has_refused = True
                 self._results[index] = self._refusal(target, refused.error, str(refused))
                 continue
-            self._deferred += 1
-            if self._gate.is_open(replica):
-                self._passed(index, target, replica, batch)
+            self.deferred += 1
+            if (outcome := self._gate.admit(replica, batch, self._source)) is not None:
+                self._passed(index, target, replica, outcome)
             else:
-                self._gate.pass_through(replica, batch, partial(self._passed, index, target, replica))
+                self._gate.defer(replica, batch, self._source, partial(self._passed, index, target, replica))
+
+    def defer(self, replica: Replica, batch: memoryview) -> None:
+        """Append the request's only batch later. The fast path has found that it must wait at the gate."""
+        self.deferred += 1
+        self._gate.defer(replica, batch, self._source, partial(self._passed, 0, self._request.partitions[0], replica))
 
     def refused(self) -> list[tuple[int, ProduceResult]]:
         """Return the refusals that are known already, with the partitions' indexes."""
@@ -126,7 +133,7 @@ class PendingProduce(BegunProduce):
     def _settle(
         self, index: int, target: ProducePartition, replica: Replica, batch: memoryview, refused: Refused | None
     ) -> None:
-        self._deferred -= 1
+        self.deferred -= 1
         replica.traffic.batches += 1
         try:
             if refused is not None:
@@ -134,8 +141,8 @@ class PendingProduce(BegunProduce):
             self._append_one(index, target, batch, replica)
         except Refused as why:
             replica.traffic.refused_batches += 1
-            self._results[index] = self._refusal(target, why.error, str(why))
-        if not self._waiting and not self._deferred:
+            self._results[index] = self._refused(target, replica, why)
+        if not self._waiting and not self.deferred:
             self._finish()
 
     def _append_one(self, index: int, target: ProducePartition, batch: memoryview, replica: Replica) -> None:
@@ -171,7 +178,7 @@ class PendingProduce(BegunProduce):
 
     def _resolve(self, replica: Replica, result: ProduceResult) -> None:
         self._results[self._waiting.pop(replica)] = result
-        if not self._waiting and not self._deferred:
+        if not self._waiting and not self.deferred:
             self._finish()
 
     # --- response ----------------------------------------------------------------------------------------------------
@@ -179,7 +186,7 @@ class PendingProduce(BegunProduce):
     def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
         """See BegunProduce.when_done."""
         self._tell = tell
-        if not self._waiting and not self._deferred:
+        if not self._waiting and not self.deferred:
             self._finish()
             return
         self._deadlines = deadlines

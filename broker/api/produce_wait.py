@@ -8,17 +8,28 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.wire.deadlines import Deadlines
 
-from ..replication.replica import Replica
+from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 
 WAIT_S_MAX = 300.0
 """Limit of the time that a request can wait for its commit."""
+_WITH_LOG_START = frozenset(
+    {
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+        ErrorCode.INVALID_RECORD,
+        ErrorCode.INVALID_TIMESTAMP,
+        ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
+        ErrorCode.UNKNOWN_PRODUCER_ID,
+    }
+)
+"""Errors that come with the log start offset, as in Kafka. It tells a producer if retention has deleted its batches."""
 
 
 class BegunProduce(ABC):
     """A Produce request whose batches have been appended, or wait at a gate."""
 
     has_refused = False  # a partition was refused before its batch reached a gate or a log
+    deferred = 0  # batches that wait at a gate
     _manager: ReplicaManager
     _request: ProduceRequest
 
@@ -59,6 +70,14 @@ class BegunProduce(ABC):
         error = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND if too_few else ErrorCode.REQUEST_TIMED_OUT
         waited = f"not committed within {self._request.timeout_ms} ms; it may still be committed"
         return self._refusal(target, error, waited)
+
+    def _refused(self, target: ProducePartition, replica: Replica, refused: Refused) -> ProduceResult:
+        """Return the result of a batch that was not appended."""
+        result = self._refusal(target, refused.error, str(refused))
+        result.record_errors = tuple(refused.record_errors)
+        if refused.error in _WITH_LOG_START:
+            result.log_start_offset = replica.log.log_start_offset
+        return result
 
     def _refusal(self, target: ProducePartition, error: ErrorCode, message: str) -> ProduceResult:
         leader, epoch = self._manager.leader_of(target.topic_id, target.partition)

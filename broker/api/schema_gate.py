@@ -93,7 +93,7 @@ class SchemaGate:
         for each in named:
             where = f"the {each.what} of record {each.offset} in the batch"
             if each.schema is None:
-                return _refused(replica, f"{where} has no schema id")
+                return _refused(replica, each, f"{where} has no schema id")
             if self.knows(replica, [each]):
                 continue
             subjects = await self._subjects(each.schema)
@@ -101,7 +101,7 @@ class SchemaGate:
                 return Refused(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not answer")
             strategy = getattr(replica.log.config, f"confluent_{each.what}_subject_name_strategy")
             if not any(_fits(subject, replica.name.topic, each.what, strategy) for subject in subjects):
-                return _refused(replica, f"{where} has the schema {each.schema}, which {_missing(subjects)}")
+                return _refused(replica, each, f"{where} has the schema {each.schema}, which {_missing(subjects)}")
             if len(self._valid) >= VALID_MAX:
                 self._valid.clear()
             self._valid[replica.topic_id, each.what, each.schema] = self._now_s() + VALID_S
@@ -146,5 +146,6 @@ def _missing(subjects: list[str]) -> str:
     return f"belongs to {subjects[0]}" if subjects else "is not in the registry"
 
 
-def _refused(replica: Replica, why: str) -> Refused:
-    return Refused(ErrorCode.INVALID_RECORD, f"{replica.name} takes only records with a registered schema: {why}")
+def _refused(replica: Replica, named: Named, why: str) -> Refused:
+    message = f"{replica.name} takes only records with a registered schema: {why}"
+    return Refused(ErrorCode.INVALID_RECORD, message, [(named.offset, message)])

@@ -1,7 +1,7 @@
 """The short path of the usual Produce request: one batch for one partition, with acks=all, and without a transaction.
 
-The replica and its log make the same checks as for any request. This path only saves the bookkeeping for several
-partitions and for gates. produce.py handles all other requests.
+The batch gets the same checks as in any request. This path only saves the bookkeeping for several partitions and for
+transactions. produce.py handles all other requests.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,9 @@ from ottla.wire.deadlines import Deadlines
 from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 from .batch_gate import BatchGate
+from .produce import PendingProduce
 from .produce_wait import WAIT_S_MAX, BegunProduce
+from .record_sampling import BatchSource
 from .transaction_gate import TransactionGate
 
 _NO_ERROR = ErrorCode.NONE
@@ -24,8 +26,13 @@ _is_transactional = TransactionGate.concerns
 
 
 def begin_usual(
-    manager: ReplicaManager, gate: BatchGate, request: ProduceRequest, batch: memoryview, may_be_forgotten: bool
-) -> "UsualProduce | None":
+    manager: ReplicaManager,
+    gate: BatchGate,
+    request: ProduceRequest,
+    batch: memoryview,
+    source: BatchSource,
+    may_be_forgotten: bool,
+) -> BegunProduce | None:
     """Append the batch of a request with one partition. Returns None if it is not usual; then nothing was written."""
     target = request.partitions[0]
     replica = manager.replicas.get(new_tuple(TopicIdPartition, (target.topic_id, target.partition)))
@@ -35,10 +42,14 @@ def begin_usual(
         or request.timeout_ms > _WAIT_MS_MAX
         or replica.name.topic in INTERNAL_TOPICS
         or _is_transactional(batch)
-        or not gate.is_open(replica)
     ):
         return None
-    return UsualProduce(manager, request, replica, batch, may_be_forgotten)
+    admitted = gate.admit(replica, batch, source)
+    if admitted is not None:
+        return UsualProduce(manager, request, replica, admitted, may_be_forgotten)
+    pending = PendingProduce(manager, gate, request, source, may_be_forgotten=may_be_forgotten)
+    pending.defer(replica, batch)
+    return pending
 
 
 class UsualProduce(BegunProduce):
@@ -49,7 +60,7 @@ class UsualProduce(BegunProduce):
         manager: ReplicaManager,
         request: ProduceRequest,
         replica: Replica,
-        batch: memoryview,
+        batch: memoryview | Refused,
         may_be_forgotten: bool,
     ) -> None:
         self._manager = manager
@@ -58,10 +69,12 @@ class UsualProduce(BegunProduce):
         self._asked: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
         replica.traffic.batches += 1
         try:
+            if isinstance(batch, Refused):
+                raise batch
             first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
         except Refused as why:
             replica.traffic.refused_batches += 1
-            self._waits_at, self._result = None, self._refusal(request.partitions[0], why.error, str(why))
+            self._waits_at, self._result = None, self._refused(request.partitions[0], replica, why)
             return
         self._result = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
         self._result.log_append_time_ms = time_ms

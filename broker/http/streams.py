@@ -26,6 +26,7 @@ from ottla.wire.traffic import sent_bytes
 from ..api.client_quota import ClientQuota
 from ..api.dispatch import Answer, Api
 from ..api.produce_wait import BegunProduce
+from ..api.record_sampling import BatchSource
 from ..api.security.checks import Checks
 from ..concurrency.watchdog import Watchdog
 from ..config import Settings
@@ -82,6 +83,8 @@ class DataStream:
         self._stream = stream
         self._api = api
         self._checks = checks  # None: the client may do everything
+        peer = stream.transport.get_extra_info("peername")
+        self._source = BatchSource(str(peer[0]) if peer else "", "ottla")
         self._quota = ClientQuota(api, None if checks is None else checks.caller)
         self._late: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
         self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
@@ -188,12 +191,17 @@ class DataStream:
         has_quota = self._quota.applies
         started_s = time.thread_time() if has_quota else 0.0
         if checks is not None and checks.caller.is_node:
-            pending = self._api.begin_produce(request, batches, by_node=True)
+            pending = self._api.begin_produce(request, batches, self._source, by_node=True)
         else:
-            pending = self._api.begin_produce(request, batches)
+            pending = self._api.begin_produce(request, batches, self._source)
         wait_s = self._quota.produced(size, time.thread_time() - started_s) if has_quota else 0.0
         if request.acks == ACKS_NONE:
             self._pause_s = min(wait_s, UNREAD_S_MAX)
+            if pending.deferred:  # the batches count as bytes in flight until they are appended
+                self._producing[self.requests] = pending, correlation_id, size, size
+                self._own.take(size)
+                self._total.take(size)
+                self._api.when_produced(pending, partial(self._appended, self.requests))
             return
         self._producing[self.requests] = pending, correlation_id, size, size
         self._own.take(size)
@@ -214,6 +222,9 @@ class DataStream:
 
         timer = asyncio.get_running_loop().call_later(wait_s, now)
         self._late.add(timer)
+
+    def _appended(self, number: int, response: ProduceResponse) -> None:
+        self._give_back(*self._producing.pop(number)[2:])
 
     def _produced(self, number: int, response: ProduceResponse) -> None:
         _, correlation_id, size, total = self._producing.pop(number)

@@ -8,6 +8,7 @@ from ottla.log.environment.file_piece import FilePiece
 from ottla.raft.metadata.image import KAFKA
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
+from ..api.record_sampling import BatchSource
 from ..security.access import ANONYMOUS, Access
 from ..security.accounts import NO_ROLES, Login
 from .sasl import SaslSession
@@ -17,7 +18,7 @@ Parts = Sequence[bytes | memoryview | FilePiece]
 _numbers = count(1)
 
 
-class Caller:
+class Caller(BatchSource):
     """A Kafka client.
 
     ``local_host`` is the address of this node that it connected to. ``listener`` is the name of the listener that it
@@ -28,9 +29,7 @@ class Caller:
     __slots__ = (
         "access",
         "certified",
-        "client_id",
         "has_tls",
-        "host",
         "is_member",
         "listener",
         "local_host",
@@ -42,13 +41,12 @@ class Caller:
     )
 
     def __init__(self, host: str, local_host: str, listener: str = KAFKA, *, has_tls: bool = False) -> None:
-        self.host = host
+        super().__init__(host)
         self.local_host = local_host
         self.listener = listener
         self.has_tls = has_tls
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
-        self.client_id = ""
         self.software = ""
         self.sasl: SaslSession | None = None
         self.certified: Login | None = None  # the login by certificate, which counts without another one

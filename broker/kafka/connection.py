@@ -58,7 +58,7 @@ class Requests(Protocol):
     def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
         """Return the response to a usual request that need not wait. Otherwise return None. Raises Hangup."""
 
-    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
+    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts | None] | None:
         """Append the batches at once. Returns None if the client wants no response.
 
         Raises Postponed, Malformed or Hangup.
@@ -231,6 +231,7 @@ class Connection(asyncio.BufferedProtocol):
         self._reader.bytes_max = (
             min(LOGIN_BYTES_MAX, self._limits.frame_bytes) if is_login else self._limits.frame_bytes
         )
+        self._reader.shortens_produce = not is_login
         self._reader.bytes_min = 0 if sasl is not None and sasl.has_bare_tokens else SMALLEST_REQUEST
 
     def _receive(self, frame: memoryview) -> None:

@@ -326,7 +326,7 @@ class KafkaDoor:
         """Return the byte limit of a fetch response. Unread responses of all clients lower it, down to one batch."""
         return max(1, self._unsent_bytes_max - self._unsent_bytes)
 
-    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
+    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts | None] | None:
         """Append the batches of a produce request at once. Returns None if the client wants no response."""
         assert self._served is not None
         caller.client_id = header.client_id or caller.client_id

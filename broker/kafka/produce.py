@@ -3,7 +3,8 @@
 request    | transactional id: string or null (3+) | acks: i16 | timeout ms: i32 | topics: array of
              | name: string | partitions: array of | index: i32 | records: bytes or null | tags | | tags | | tags |
 response   | topics: array of | name | partitions: array of | index: i32 | error: i16 | base offset: i64 |
-             log append time ms: i64 (2+) | log start offset: i64 (5+) | record errors: array (8+) |
+             log append time ms: i64 (2+) | log start offset: i64 (5+) | record errors (8+): array of
+             | index in the batch: i32 | message: string or null | tags | |
              error message: string or null (8+) | tags: 0 current leader (10+) | | tags |
              | throttle ms: i32 (1+) | tags: 0 node endpoints (10+) |
 """
@@ -18,10 +19,11 @@ from ottla.protocol.records import ACKS_NONE, ProducePartition, ProduceRequest, 
 from ottla.raft.metadata.security.quotas import PRODUCE
 
 from ..api.produce import PendingProduce
-from ..api.produce_wait import BegunProduce
+from ..api.produce_wait import WAIT_S_MAX, BegunProduce
 from .caller import Caller, Hangup, Parts, Postponed
 from .codec.header import Header, response_header
 from .codec.leaders import current_leader, node_endpoints
+from .codec.oversized_produce import omitted_size
 from .codec.schema_reader import BoundedCursor
 from .codec.wire import INT32, INT64, NO_TAGS, count, nullable_string, string
 from .throttling import charge
@@ -42,6 +44,7 @@ ABORTABLE_SINCE = 11
 NO_TOPIC = TopicId("")
 _FLEXIBLE_SINCE = SERVED[ApiKey.PRODUCE].flexible
 _JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
+_UNACKNOWLEDGED_FAILED = "a Produce request with acks=0 failed"
 _ACKS_AND_TIMEOUT = struct.Struct(">hi")
 _RESULT = struct.Struct(">ihqqq")
 
@@ -80,10 +83,12 @@ def decode_produce(frame: memoryview, position: int, version: int) -> Decoded:
     return Decoded(transactional_id, acks, timeout_ms, partitions)
 
 
-def begin_produce(view: BrokerView, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
+def begin_produce(
+    view: BrokerView, caller: Caller, header: Header, frame: memoryview
+) -> Awaitable[Parts | None] | None:
     """Append all batches that can be appended now, in order. Returns an awaitable for the response.
 
-    With acks=0 it returns None. If a batch fails then, it raises Hangup: when the connection closes, the client looks
+    With acks=0 there is none. If a batch fails then, it raises Hangup: when the connection closes, the client looks
     for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a new partition.
     """
     asked = decode_produce(frame, header.body_at, header.version)
@@ -95,23 +100,30 @@ def begin_produce(view: BrokerView, caller: Caller, header: Header, frame: memor
     topics = view.image.topics
     request = ProduceRequest(
         acks=asked.acks,
-        timeout_ms=max(0, asked.timeout_ms),
+        timeout_ms=int(WAIT_S_MAX * 1000) if asked.acks == ACKS_NONE else max(0, asked.timeout_ms),
         partitions=tuple(_target(topics, asked.partitions[index]) for index in wanted),
         transactional_id=asked.transactional_id or "",
         begins=header.version >= _JOINS_SINCE,
     )
     batches = [_records(asked.partitions[index]) for index in wanted]
-    pending = view.api.begin_produce(request, batches, may_be_forgotten=True)
+    pending = view.api.begin_produce(request, batches, caller, may_be_forgotten=True)
     if pending.has_refused and isinstance(pending, PendingProduce):
         late = [index for index, result in pending.refused() if view.api.new_partitions.may_come(result)]
         if late:
             named = [asked.partitions[index] for index in wanted]
             raise Postponed(_answer_late(view, caller, header, asked, refused, pending, pause_ms, named, late))
-    if asked.acks == ACKS_NONE:
-        if refused or pending.failed:
-            raise Hangup("a Produce request with acks=0 failed")
-        return None
-    return _answer(view, caller, header, asked, refused, pending, pause_ms)
+    if asked.acks != ACKS_NONE:
+        return _answer(view, caller, header, asked, refused, pending, pause_ms)
+    if refused or pending.failed:
+        raise Hangup(_UNACKNOWLEDGED_FAILED)
+    return _finish_unacknowledged(view, pending) if pending.deferred else None
+
+
+async def _finish_unacknowledged(view: BrokerView, pending: BegunProduce) -> None:
+    """Wait until the batches of a request with acks=0 are appended. Meanwhile they count as bytes in flight."""
+    await view.api.finish_produce(pending)
+    if pending.failed:
+        raise Hangup(_UNACKNOWLEDGED_FAILED)
 
 
 async def _answer_late(
@@ -131,8 +143,9 @@ async def _answer_late(
     pending.append_again([_records(named[index]) for index in late], late, tuple(_target(topics, n) for n in named))
     if asked.acks != ACKS_NONE:
         return await _answer(view, caller, header, asked, refused, pending, pause_ms)
-    if refused or pending.failed:
-        raise Hangup("a Produce request with acks=0 failed")
+    if refused:
+        raise Hangup(_UNACKNOWLEDGED_FAILED)
+    await _finish_unacknowledged(view, pending)
     return None
 
 
@@ -148,14 +161,22 @@ def _records(named: Named) -> memoryview:
 
 def _refusals(asked: Decoded, version: int) -> Iterable[tuple[ErrorCode, str] | None]:
     """Yield, for each partition, an error that is known without its log, or None."""
+    lacks_id = asked.transactional_id is None and any(map(_is_transactional, asked.partitions))
     for named in asked.partitions:
         if version < OLDEST:
             yield (
                 ErrorCode.UNSUPPORTED_VERSION,
                 f"Produce is supported from version {OLDEST} on, not in {version}; update the client",
             )
+        elif lacks_id:
+            yield ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "a transactional batch needs a transactional id"
         elif not named.records:
             yield ErrorCode.INVALID_RECORD, "a Produce request needs one record batch for each partition"
+        elif (omitted := omitted_size(named.records)) is not None:
+            yield (
+                ErrorCode.MESSAGE_TOO_LARGE,
+                f"the batch has {omitted} bytes, and its request exceeds frame.bytes.max; send smaller batches",
+            )
         elif len(named.records) > CODEC_AT and named.records[:8] != OFFSET_0:
             yield ErrorCode.INVALID_RECORD, "the base offset of a producer's batch must be 0"
         elif version < ZSTD_SINCE and len(named.records) > CODEC_AT and named.records[CODEC_AT] & 7 == ZSTD:
@@ -261,7 +282,10 @@ def _encode_result(result: ProduceResult, version: int, flexible: bool) -> bytes
     )
     pieces = [numbers if version >= 5 else numbers[: -INT64.size] if version >= 2 else numbers[: -2 * INT64.size]]
     if version >= 8:
-        pieces += (count(0, flexible), nullable_string(result.message or None, flexible))
+        pieces.append(count(len(result.record_errors), flexible))
+        for index, reason in result.record_errors:
+            pieces += (INT32.pack(index), nullable_string(reason, flexible), NO_TAGS if flexible else b"")
+        pieces.append(nullable_string(result.message or None, flexible))
     if flexible:
         pieces.append(current_leader(result.error, result.leader, result.leader_epoch, 0) if version >= 10 else NO_TAGS)
     return b"".join(pieces)

@@ -304,6 +304,7 @@ class Parts(QuorumParts):
             producer_ids=producer_ids,
             describe=describe,
             metrics=metrics,
+            settings=settings,
         )
 
     def _make_coordinators(

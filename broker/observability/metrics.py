@@ -1,7 +1,7 @@
 """A node's metrics for Prometheus (``/metrics``). Labels have few values."""
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Protocol
 
@@ -54,6 +54,7 @@ class Metrics:
             "ottla_request_errors", "Requests or partitions refused, by error", ["error"], registry=self.registry
         )
         self.bytes_in = 0  # bytes of received batches
+        self.validated_batches: Mapping[str, int] = {}  # by result
         self.bytes_to_consumers = 0
         self.bytes_to_replicas = 0
         self._request_seconds: dict[str, Seconds] = {}
@@ -88,6 +89,12 @@ class Metrics:
     def collect(self) -> Iterable[Metric]:
         """Yield all metrics that are not counters of the library. The registry calls this at every scrape."""
         yield CounterMetricFamily("ottla_produce_bytes", "Bytes of batches received", value=self.bytes_in)
+        validated = CounterMetricFamily(
+            "ottla_produce_validation", "Batches received, by the result of validating their records", labels=["result"]
+        )
+        for result, count in self.validated_batches.items():
+            validated.add_metric([result], count)
+        yield validated
         sent = CounterMetricFamily("ottla_fetch_bytes", "Bytes of batches sent", labels=["to"])
         sent.add_metric(["consumer"], self.bytes_to_consumers)
         sent.add_metric(["replica"], self.bytes_to_replicas)

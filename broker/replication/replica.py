@@ -3,7 +3,7 @@
 Every method is one whole step between two awaits: when it returns, log, role and waiting requests agree.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 import structlog
@@ -51,11 +51,15 @@ class LogReader(Reader, Protocol):
 
 
 class Refused(Exception):
-    """A partition cannot do what a request asks. ``error`` is the Kafka error code; the message is for people."""
+    """A partition cannot do what a request asks. ``error`` is the Kafka error code; the message is for people.
 
-    def __init__(self, error: ErrorCode, message: str) -> None:
+    ``record_errors`` has the index of each record that made its batch invalid, with the reason (KIP-467).
+    """
+
+    def __init__(self, error: ErrorCode, message: str, record_errors: Sequence[tuple[int, str]] = ()) -> None:
         super().__init__(message)
         self.error = error
+        self.record_errors = record_errors
 
 
 class Replica:

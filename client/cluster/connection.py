@@ -12,7 +12,7 @@ from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
 from ottla.protocol.frames import (
     JOINED_BYTES_MAX,
-    MAX_FRAME_BYTES,
+    RESPONSE_FRAME_BYTES_MAX,
     BadFrame,
     Buffer,
     decode_response,
@@ -274,7 +274,7 @@ async def _open_stream(
                     session,
                     url,
                     chance,
-                    message_bytes_max=MAX_FRAME_BYTES,
+                    message_bytes_max=RESPONSE_FRAME_BYTES_MAX,
                     ping_interval_s=PING_INTERVAL_S,
                     pong_wait_s=PONG_WAIT_S,
                     more_headers=headers,

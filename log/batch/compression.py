@@ -10,7 +10,7 @@ from collections.abc import Callable
 from enum import IntEnum
 
 from ..environment.storage import Buffer
-from ..errors import CorruptBatch
+from ..errors import CorruptBatch, DecompressionLimitExceeded
 
 
 class Compression(IntEnum):
@@ -36,6 +36,16 @@ XERIAL_MAGIC = b"\x82SNAPPY\x00"
 XERIAL_HEADER = XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 XERIAL_BLOCK = 32 * 1024
 
+DEFLATE_RATIO_MAX = 1032
+SNAPPY_RATIO_MAX = 22
+"""Three bytes copy at most 64."""
+LZ4_MAGIC, ZSTD_MAGIC, ZSTD_SKIPPABLE_MAGIC = 0x184D2204, 0xFD2FB528, 0x184D2A5
+ZSTD_BLOCK_BYTES_MAX = 128 << 10
+BLOCKS_MAX = 4096
+UNBOUNDED = 1 << 62
+"""The bound of data with more than BLOCKS_MAX blocks, which would take too long to count."""
+_UINT32, _LZ4_HEADER = struct.Struct("<I"), struct.Struct("<IBB")
+
 
 def compress(codec: Compression, data: Buffer, level: int | None = None) -> bytes:
     """Return ``data`` compressed. ``level`` is on the codec's own scale, None its default; Snappy has no levels."""
@@ -59,7 +69,75 @@ def decompress(codec: Compression, data: Buffer, max_bytes: int) -> bytes:
 
 
 def _too_large(codec: Compression, max_bytes: int) -> CorruptBatch:
-    return CorruptBatch(f"{codec.name.lower()} data decompresses to more than {max_bytes} bytes")
+    return DecompressionLimitExceeded(f"{codec.name.lower()} data decompresses to more than {max_bytes} bytes")
+
+
+def decompressed_size_bound(codec: Compression, data: memoryview) -> int:
+    """Return a size that ``data`` does not exceed when it is decompressed, from its framing alone.
+
+    Raises CorruptBatch if the framing is cut short, is not that of the codec, or cannot be read by Kafka's Java client.
+    """
+    try:
+        return _SIZE_BOUND[codec](data)
+    except (IndexError, struct.error):
+        raise CorruptBatch(f"{codec.name.lower()} data ends early") from None
+
+
+def _gzip_bound(data: memoryview) -> int:
+    """Use deflate's largest ratio for small data, and otherwise the trailer, which has the size modulo 2^32.
+
+    The trailer is that of the last member. No known client writes several.
+    """
+    if bytes(data[:2]) != b"\x1f\x8b":
+        raise CorruptBatch("the batch is marked as gzip, but has no gzip header")
+    bound = len(data) * DEFLATE_RATIO_MAX
+    return bound if bound >= 1 << 32 else min(bound, int.from_bytes(data[-4:], "little"))
+
+
+def _snappy_bound(data: memoryview) -> int:
+    return len(data) * SNAPPY_RATIO_MAX
+
+
+def _lz4_bound(data: memoryview) -> int:
+    """Count the blocks: | magic: u32 | flags: u8 | block size: u8 | options | u8 | ( length: u32 | block )* | 0 |."""
+    magic, flags, sizes = _LZ4_HEADER.unpack_from(data)
+    if magic != LZ4_MAGIC:
+        raise CorruptBatch("the batch is marked as lz4, but has no lz4 frame")
+    if not flags & 0x20:
+        raise CorruptBatch("lz4 data has linked blocks, which Kafka's Java client cannot read")
+    position = _LZ4_HEADER.size + (8 if flags & 0x08 else 0) + (4 if flags & 0x01 else 0) + 1
+    blocks, checksum_bytes = 0, 4 if flags & 0x10 else 0
+    while length := _UINT32.unpack_from(data, position)[0]:
+        position += 4 + (length & 0x7FFFFFFF) + checksum_bytes
+        if (blocks := blocks + 1) > BLOCKS_MAX:
+            return UNBOUNDED
+    return blocks << (8 + 2 * int(sizes >> 4 & 7))
+
+
+def _zstd_bound(data: memoryview) -> int:
+    """Count the blocks of all frames (RFC 8878). A block's header is | length: 21 bits | type: 2 | is last: 1 |."""
+    position = blocks = 0
+    while position < len(data) or not blocks:
+        magic, flags = _UINT32.unpack_from(data, position)[0], data[position + 4]
+        blocks += 1
+        if magic >> 4 == ZSTD_SKIPPABLE_MAGIC:
+            position += 8 + _UINT32.unpack_from(data, position + 4)[0]
+        elif magic == ZSTD_MAGIC:
+            is_single = flags >> 5 & 1
+            position += 6 - is_single + (0, 1, 2, 4)[flags & 3] + (is_single, 2, 4, 8)[flags >> 6]
+            block = 0
+            while not block & 1 and blocks <= BLOCKS_MAX:
+                block = data[position] | data[position + 1] << 8 | data[position + 2] << 16
+                position += 3 + (1 if block >> 1 & 3 == 1 else block >> 3)  # type 1 repeats one byte
+                blocks += 1
+            position += 4 if flags & 4 else 0
+        else:
+            raise CorruptBatch("the batch is marked as zstd, but has no zstd frame")
+        if blocks > BLOCKS_MAX:
+            return UNBOUNDED
+    if position > len(data):
+        raise CorruptBatch("zstd data ends early")
+    return blocks * ZSTD_BLOCK_BYTES_MAX
 
 
 def _compress_none(data: Buffer, level: int | None) -> bytes:
@@ -188,6 +266,14 @@ _COMPRESS: dict[Compression, Callable[[Buffer, int | None], bytes]] = {
     Compression.SNAPPY: _compress_snappy,
     Compression.LZ4: _compress_lz4,
     Compression.ZSTD: _compress_zstd,
+}
+
+_SIZE_BOUND: dict[Compression, Callable[[memoryview], int]] = {
+    Compression.NONE: len,
+    Compression.GZIP: _gzip_bound,
+    Compression.SNAPPY: _snappy_bound,
+    Compression.LZ4: _lz4_bound,
+    Compression.ZSTD: _zstd_bound,
 }
 
 _DECOMPRESS: dict[Compression, Callable[[Buffer, int], bytes]] = {

@@ -86,7 +86,7 @@ class Columns:
 def decode_records(batch: BatchHeader, data: bytes, position: int) -> Columns:
     """Return all records of ``batch``, whose bytes begin at ``position`` of ``data``.
 
-    Raises CorruptBatch, IndexError or UnicodeDecodeError if the bytes are not valid records.
+    Raises CorruptBatch or IndexError if the bytes are not valid records.
     """
     columns = Columns()
     left = batch.record_count
@@ -354,5 +354,5 @@ def _headers(data: bytes, position: int) -> tuple[tuple[Header, ...], int]:
         if key is None:
             raise CorruptBatch("a header has a null key")
         value, position = _nullable_bytes(data, position)
-        headers.append((key.decode(), value))
+        headers.append((key.decode(errors="replace"), value))  # as in Kafka's Java client; brokers accept any bytes
     return tuple(headers), position

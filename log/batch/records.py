@@ -208,6 +208,14 @@ class RecordBatch:
         self.crc = crc32c(body, crc32c(memoryview(header)[CRC_START:]))
         _CRC.pack_into(header, CRC_POSITION, self.crc)
 
+    def with_create_time(self, max_timestamp: int) -> bytearray:
+        """Return a copy of the batch with this largest timestamp, whose records have their own timestamps."""
+        copy = bytearray(self.buffer)
+        _ATTRIBUTES.pack_into(copy, ATTRIBUTES_POSITION, self.attributes & ~LOG_APPEND_TIME_BIT)
+        _OFFSET.pack_into(copy, MAX_TIMESTAMP_POSITION, max_timestamp)
+        _CRC.pack_into(copy, CRC_POSITION, crc32c(memoryview(copy)[CRC_START:]))
+        return copy
+
     def records(self, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:
         """Return the records in order. Raises CorruptBatch if one is invalid."""
         return self.columns(max_bytes).rows(Record)
@@ -223,7 +231,7 @@ class RecordBatch:
             data, position = decompress(codec, memoryview(self.buffer)[HEADER_SIZE:], max_bytes), 0
         try:
             columns = decode_records(self, data, position)
-        except (IndexError, UnicodeDecodeError) as error:  # an IndexError means that the data ends too early
+        except IndexError as error:  # the data ends too early
             raise CorruptBatch(f"the batch at offset {self.base_offset} has a bad record: {error}") from error
         if self.attributes & LOG_APPEND_TIME_BIT:  # then all records have the header's time
             columns.timestamps = [self.max_timestamp] * len(columns.offsets)

@@ -1,6 +1,6 @@
-"""Checks of record batches: what a leader requires of producers, and a follower of its leader.
+"""Checks of the headers of record batches: what a leader requires of producers, and a follower of its leader.
 
-Produced batches are checked by their header only, as in Kafka's LogValidator; their records are not decoded.
+record_validation.py checks the records inside a produced batch.
 """
 
 from ..config import LogConfig
@@ -9,6 +9,7 @@ from ..errors import CorruptBatch, InvalidBatch, RecordTooLarge, UnexpectedOffse
 from ..model import LeaderEpoch, Offset
 from .compression import Compression
 from .markers import read_marker
+from .record_validation import NO_TIMESTAMP, TimestampRange
 from .records import (
     CODEC_MASK,
     CONTROL_BIT,
@@ -21,36 +22,23 @@ from .records import (
     batches_in,
 )
 
-TIMESTAMP_MIN = -1
-"""Kafka's -1 means "no timestamp". No timestamp is smaller."""
-
 RECORD_BYTES_MIN = 7
 """Smallest record: length, attributes, two deltas, key length, value length and header count, a byte each."""
 
 
 def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: bool = False) -> RecordBatch:
-    """Return the produced batch in ``data``. Raises CorruptBatch, RecordTooLarge or InvalidBatch.
+    """Return the batch in ``data`` if a leader may append it. Raises CorruptBatch, RecordTooLarge or InvalidBatch.
 
     ``by_coordinator`` allows a producer's batch without a sequence: a group's coordinator writes it for the producer.
     """
-    if len(data) > config.max_message_bytes:
-        raise RecordTooLarge(len(data), config.max_message_bytes)
-    batch = RecordBatch.parse(data)
-    if batch.magic != MAGIC:
-        raise InvalidBatch(
-            "UNSUPPORTED_FOR_MESSAGE_FORMAT", f"the batch has magic {batch.magic}; send record batches of version 2"
-        )
-    if batch.size_bytes != len(data):
-        raise InvalidBatch("INVALID_RECORD", "send exactly one batch per partition in a produce request")
-    batch.verify_crc()
-    if batch.attributes:
-        _check_attributes(batch)
-    _check_counts(batch)
-    _check_timestamps(batch)
-    if config.message_timestamp_type == "CreateTime":  # otherwise the producer's timestamps are replaced
-        _check_clock(batch, config, now_ms)
-    if batch.producer_id is not None:
-        _check_producer(batch, needs_sequence=not by_coordinator)
+    batch = validated_header(data, config.max_message_bytes, by_coordinator=by_coordinator)
+    if batch.attributes & LOG_APPEND_TIME_BIT:
+        raise InvalidBatch("INVALID_TIMESTAMP", "only a broker may mark a batch's timestamps as log append time")
+    newest_ms = batch.max_timestamp
+    if not -config.message_timestamp_before_max_ms <= newest_ms - now_ms <= config.message_timestamp_after_max_ms:
+        allowed = TimestampRange.of(config, now_ms)
+        if newest_ms != NO_TIMESTAMP and not allowed.earliest_ms <= newest_ms <= allowed.latest_ms:
+            raise InvalidBatch("INVALID_TIMESTAMP", allowed.why_outside(newest_ms))
     if batch.size_bytes > config.segment_bytes:
         raise InvalidBatch(
             "RECORD_LIST_TOO_LARGE",
@@ -59,22 +47,26 @@ def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: b
     return batch
 
 
-def check_keys(batch: RecordBatch) -> None:
-    """Raise InvalidBatch unless every record has a key, as compaction requires.
-
-    This decodes the batch. Call it from an executor if the batch is large.
-    """
+def validated_header(data: Buffer, max_message_bytes: int, *, by_coordinator: bool = False) -> RecordBatch:
+    """Do the checks of ``validated`` that hold before the header's timestamps are corrected."""
     try:
-        count, keyless = 0, 0
-        for record in batch.records():
-            count += 1
-            keyless += record.key is None
-    except CorruptBatch as error:
-        raise InvalidBatch("INVALID_RECORD", f"the topic is compacted and the batch is unreadable: {error}") from error
-    if keyless:
-        raise InvalidBatch(
-            "INVALID_RECORD", f"the topic is compacted, so every record needs a key; {keyless} of {count} have none"
-        )
+        batch = RecordBatch.parse(data)
+    except CorruptBatch as error:  # clients would send the same bytes again after CORRUPT_MESSAGE
+        raise InvalidBatch("INVALID_RECORD", str(error)) from error
+    if batch.magic != MAGIC:
+        message = f"the batch has magic {batch.magic}; send record batches of version 2"
+        raise InvalidBatch("INVALID_RECORD", message) if 0 <= batch.magic < MAGIC else CorruptBatch(message)
+    if batch.size_bytes != len(data):
+        raise InvalidBatch("INVALID_RECORD", "send exactly one batch per partition in a produce request")
+    if batch.size_bytes > max_message_bytes:
+        raise RecordTooLarge(batch.size_bytes, max_message_bytes)
+    batch.verify_crc()
+    if batch.attributes:
+        _check_attributes(batch)
+    _check_counts(batch)
+    if batch.producer_id is not None:
+        _check_producer(batch, needs_sequence=not by_coordinator)
+    return batch
 
 
 def check_stored(batch: RecordBatch) -> None:
@@ -121,14 +113,10 @@ def _check_attributes(batch: RecordBatch) -> None:
     attributes = batch.attributes
     if attributes & CODEC_MASK > Compression.ZSTD:
         raise InvalidBatch("UNSUPPORTED_COMPRESSION_TYPE", f"there is no compression codec {attributes & CODEC_MASK}")
-    if attributes & LOG_APPEND_TIME_BIT:
-        raise InvalidBatch("INVALID_TIMESTAMP", "only a broker may mark a batch's timestamps as log append time")
     if attributes & CONTROL_BIT:
         raise InvalidBatch("INVALID_RECORD", "only a broker may write control batches")
     if attributes & TRANSACTIONAL_BIT and batch.producer_id is None:
         raise InvalidBatch("INVALID_RECORD", "a batch of a transaction needs a producer id")
-    if attributes & ~(CODEC_MASK | TRANSACTIONAL_BIT):
-        raise InvalidBatch("INVALID_RECORD", f"attributes {attributes & 0xFFFF:#06x} have unknown bits")
 
 
 def _check_counts(batch: RecordBatch) -> None:
@@ -141,32 +129,6 @@ def _check_counts(batch: RecordBatch) -> None:
     content_max = MAX_DECOMPRESSED_BYTES if batch.attributes & CODEC_MASK else batch.size_bytes - HEADER_SIZE
     if batch.record_count * RECORD_BYTES_MIN > content_max:
         raise InvalidBatch("INVALID_RECORD", f"{batch.record_count} records do not fit into {content_max} bytes")
-
-
-def _check_timestamps(batch: RecordBatch) -> None:
-    if batch.base_timestamp < TIMESTAMP_MIN or batch.max_timestamp < batch.base_timestamp:
-        raise InvalidBatch(
-            "INVALID_TIMESTAMP",
-            f"timestamps from {batch.base_timestamp} to {batch.max_timestamp} are not valid",
-        )
-
-
-def _check_clock(batch: RecordBatch, config: LogConfig, now_ms: int) -> None:
-    """Check the timestamps' distance from the node's clock (KIP-937).
-
-    The header has only the first record's timestamp and the largest one.
-    """
-    latest_ms = now_ms + config.message_timestamp_after_max_ms
-    earliest_ms = now_ms - config.message_timestamp_before_max_ms
-    if batch.max_timestamp > latest_ms:
-        raise InvalidBatch(
-            "INVALID_TIMESTAMP",
-            f"timestamp {batch.max_timestamp} is too far in the future (limit {latest_ms}); check the producer's clock",
-        )
-    if TIMESTAMP_MIN < batch.base_timestamp < earliest_ms:
-        raise InvalidBatch(
-            "INVALID_TIMESTAMP", f"timestamp {batch.base_timestamp} is too far in the past (limit {earliest_ms})"
-        )
 
 
 def _check_producer(batch: RecordBatch, *, needs_sequence: bool) -> None:

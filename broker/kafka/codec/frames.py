@@ -7,6 +7,7 @@ client that only announces a large request gets little memory.
 
 from ottla.wire.spare_buffer import SpareBuffer
 
+from .oversized_produce import REQUEST_BYTES_MAX, OversizedProduce
 from .wire import INT32, Malformed
 
 SHARED_BYTES = 256 << 10
@@ -36,6 +37,8 @@ class FrameReader:
         self._shared = memoryview(shared)
         self._spare = spare or SpareBuffer()
         self.bytes_min, self.bytes_max = SMALLEST_REQUEST, bytes_max  # limits of one request
+        self.shortens_produce = False  # whether a larger Produce request is read without its large batches
+        self._oversized: OversizedProduce | None = None
         self._start = bytearray()  # an incomplete length field
         self._frame = bytearray()
         self._length = 0  # of the incomplete request; 0 without one
@@ -44,12 +47,12 @@ class FrameReader:
     @property
     def held_bytes(self) -> int:
         """The size of the buffer for an incomplete request."""
-        return len(self._frame)
+        return len(self._frame if self._oversized is None else self._oversized.kept)
 
     @property
     def between_requests(self) -> bool:
         """Whether no byte of a next request has arrived."""
-        return not self._length and not self._start
+        return not self._length and not self._start and self._oversized is None
 
     def buffer(self) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -60,6 +63,8 @@ class FrameReader:
 
         Raises Malformed.
         """
+        if self._oversized is not None:
+            return self._shorten(self._shared[:size])
         if not self._length:
             return self._split(self._shared[:size])
         self._filled += size
@@ -87,6 +92,9 @@ class FrameReader:
         while len(data) - position >= INT32.size:
             length = self._checked(INT32.unpack_from(data, position)[0])
             position += INT32.size
+            if length > self.bytes_max:
+                self._oversized = OversizedProduce(length, self.bytes_max)
+                return frames + self._shorten(data[position:])
             end = position + length
             if end > len(data):
                 self._begin(length, data[position:])
@@ -95,6 +103,15 @@ class FrameReader:
             position = end
         self._start += data[position:]
         return frames
+
+    def _shorten(self, data: memoryview) -> list[memoryview]:
+        request = self._oversized
+        assert request is not None
+        rest = request.feed(data)
+        if request.missing:
+            return []
+        self._oversized = None
+        return [memoryview(request.kept).toreadonly(), *self._split(rest)]
 
     def _begin(self, length: int, first: memoryview) -> None:
         self._length, self._filled = length, len(first)
@@ -109,4 +126,6 @@ class FrameReader:
             raise SpokeHttp("this is the Kafka port, and the client sent HTTP")
         if INT32.pack(length)[:2] == b"\x16\x03":
             raise Malformed("the client uses TLS, which this port does not support")
+        if self.shortens_produce and self.bytes_max < length <= REQUEST_BYTES_MAX:
+            return length
         raise Malformed(f"a request has {length} bytes, not {self.bytes_min} to {self.bytes_max}")

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from ottla.broker.api import record_sampling
 from ottla.broker.api.batch_gate import ON_LOOP_BYTES_MAX, BatchGate
 from ottla.broker.api.produce import PendingProduce
+from ottla.broker.api.record_sampling import FIRST_BATCHES, BatchSource
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.records import BatchBuilder, RecordBatch, batches_in
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
@@ -41,11 +43,14 @@ async def broker() -> OneBroker:
 class Producer:
     def __init__(self, broker: OneBroker) -> None:
         self.broker = broker
-        self.gate = BatchGate(broker.manager.run_blocking, None)
+        self.source = BatchSource()
+        self.gate = BatchGate(broker.manager.run_blocking, None, broker.manager.clock)
 
     def send(self, data: bytes, *, acks: int = -1, timeout_ms: int = 60_000) -> PendingProduce:
         target = ProducePartition(TOPIC, 0, len(data))
-        pending = PendingProduce(self.broker.manager, self.gate, ProduceRequest(acks, timeout_ms, (target,)))
+        pending = PendingProduce(
+            self.broker.manager, self.gate, ProduceRequest(acks, timeout_ms, (target,)), self.source
+        )
         pending.append([memoryview(data)])
         return pending
 
@@ -100,7 +105,7 @@ async def test_whoever_waits_when_the_look_fails_is_told(broker: OneBroker) -> N
         raise RuntimeError("the executor is gone")
 
     producer = Producer(broker)
-    producer.gate = BatchGate(broken, None)
+    producer.gate = BatchGate(broken, None, broker.manager.clock)
     pending = [producer.send(records(b"k", sequence=n, size=BIG)) for n in range(3)]
     assert await producer.errors(*pending) == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 3
     for task in list(producer.gate._tasks):
@@ -168,10 +173,12 @@ async def test_a_codec_leaves_a_large_batch_to_the_executor(broker: OneBroker) -
     assert await producer.errors(*pending) == [ErrorCode.NONE] * 4
 
 
-async def test_a_batch_in_the_right_codec_needs_no_executor(broker: OneBroker) -> None:
+async def test_a_batch_in_the_right_codec_needs_no_executor(broker: OneBroker, monkeypatch) -> None:
     set_codec(broker, "zstd")
     broker.executor.free.clear()
     producer = Producer(broker)
+    producer.source.batches = FIRST_BATCHES
+    monkeypatch.setattr(record_sampling, "BATCH_NS", 10**12)  # the node is too busy to validate it
     assert await producer.errors(producer.send(records(b"k", size=BIG, codec=Compression.ZSTD))) == [ErrorCode.NONE]
 
 

@@ -11,6 +11,7 @@ from ottla.broker.api.fetch import LongPolls, fetch
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.produce import PendingProduce
 from ottla.broker.api.produce_wait import WAIT_S_MAX, BegunProduce
+from ottla.broker.api.record_sampling import BatchSource
 from ottla.broker.api.usual_fetch import read_usual
 from ottla.broker.api.usual_produce import UsualProduce, begin_usual
 from ottla.broker.replication.replica_session import ReplicaSession
@@ -50,12 +51,15 @@ async def broker(request) -> OneBroker:
 
 def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> BegunProduce:
     targets = tuple(ProducePartition(topic, 0, len(b)) for topic, b in zip(topics, batches, strict=True))
-    gate, request = BatchGate(broker.manager.run_blocking, None), ProduceRequest(acks, timeout_ms, targets)
+    gate, request = (
+        BatchGate(broker.manager.run_blocking, None, broker.manager.clock),
+        ProduceRequest(acks, timeout_ms, targets),
+    )
     if broker.tries_short_path and len(batches) == 1:
-        usual = begin_usual(broker.manager, gate, request, memoryview(batches[0]), False)
+        usual = begin_usual(broker.manager, gate, request, memoryview(batches[0]), BatchSource(), False)
         if usual is not None:
             return usual
-    pending = PendingProduce(broker.manager, gate, request)
+    pending = PendingProduce(broker.manager, gate, request, BatchSource())
     pending.append([memoryview(batch) for batch in batches])
     return pending
 
@@ -251,8 +255,8 @@ async def test_bad_batches_and_bad_requests_change_nothing(broker):
     for data, error in (
         (gap, ErrorCode.UNKNOWN_PRODUCER_ID),
         (bytes(damaged), ErrorCode.CORRUPT_MESSAGE),
-        (b"", ErrorCode.CORRUPT_MESSAGE),
-        (b"\0" * 80, ErrorCode.CORRUPT_MESSAGE),
+        (b"", ErrorCode.INVALID_RECORD),
+        (b"\0" * 80, ErrorCode.INVALID_RECORD),
     ):
         assert (await result_of(produce(broker, data))).error is error
     assert (await result_of(produce(broker, a_batch(), acks=2))).error is ErrorCode.INVALID_REQUIRED_ACKS

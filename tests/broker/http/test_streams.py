@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+from types import SimpleNamespace
 
 import aiohttp
 import msgspec
@@ -58,10 +59,10 @@ class FakeApi:
         split_batches(body, ())
         return self._begun(request)
 
-    def begin_produce(self, request, batches):
+    def begin_produce(self, request, batches, source):
         if request.acks == 0:
             self.begun.put_nowait(request)
-            return None
+            return SimpleNamespace(deferred=0)
         return FakeProduce(self._begun(request))
 
     def when_produced(self, pending, tell):

@@ -121,7 +121,7 @@ def test_a_plain_batch_needs_no_transaction(raw: Raw, topic: str, transactional_
 def test_a_batch_is_taken_as_it_was_sent_whole_and_alone(raw: Raw, topic: str) -> None:
     one = batch(value=b"value")
     flipped = one[:-3] + bytes([one[-3] ^ 1]) + one[-2:]
-    for records, code in ((flipped, 2), (one + one, 87), (one[:-1], 2), (one + b"\0", 87)):
+    for records, code in ((flipped, 2), (one + one, 87), (one[:-1], 87), (one + b"\0", 87)):
         assert error_of(raw.ask(produce(topic, records))) == code
     assert found(raw.ask(fetch(topic))) == []
     assert result_of(raw.ask(produce(topic, one))).base_offset == 0

@@ -1,13 +1,20 @@
 """Bytes in any pieces become the same requests, and memory grows only with the received bytes."""
 
 import struct
+from datetime import timedelta
 
 import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.broker.config import load_settings
 from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, FrameReader
+from ottla.broker.kafka.codec.header import read_header
+from ottla.broker.kafka.codec.oversized_produce import omitted_size
 from ottla.broker.kafka.codec.wire import Malformed
+from ottla.broker.kafka.produce import decode_produce
+from ottla.broker.kafka.versions import ApiKey
+
+from .kio_bytes import frame_of, inner, on_the_wire, request_class
 
 LIMIT = 64 << 20
 
@@ -95,3 +102,33 @@ def test_a_large_request_that_comes_slowly_is_whole_in_the_end() -> None:
 def test_what_is_no_length_is_refused(start: bytes, says: str) -> None:
     with pytest.raises(Malformed, match=says):
         feed(FrameReader(bytearray(64), LIMIT), start, [])
+
+
+def oversized(version: int) -> bytes:
+    schema = request_class(ApiKey.PRODUCE, version)
+    partition = inner(schema, "topic_data", "partition_data")
+    partitions = tuple(partition(index=n, records=data) for n, data in enumerate((b"small", bytes(900), None, b"")))
+    topics = (inner(schema, "topic_data")(name="t", partition_data=partitions),) * 2
+    return frame_of(schema(transactional_id="id", acks=1, timeout=timedelta(1), topic_data=topics))
+
+
+def shortening() -> FrameReader:
+    reader = FrameReader(bytearray(256), 500)
+    reader.shortens_produce = True
+    return reader
+
+
+@given(st.sampled_from([3, 12]), st.lists(st.integers(min_value=1, max_value=300), max_size=60))
+def test_an_oversized_produce_request_is_read_without_its_large_batches(version: int, pieces: list[int]) -> None:
+    reader = shortening()
+    frame, after = feed(reader, on_the_wire(oversized(version)) + on_the_wire(b"the next one"), pieces)
+    asked = decode_produce(memoryview(frame), read_header(memoryview(frame)).body_at, version)
+    found = [each.records and (omitted_size(each.records) or each.records) for each in asked.partitions]
+    assert (found, after) == ([b"small", 900, None, b""] * 2, b"the next one")
+    assert (reader.between_requests, reader.held_bytes) == (True, 0)
+
+
+@pytest.mark.parametrize("frame", [oversized(9)[:-1], oversized(9) + b"x", b"\0\1" + oversized(9)[2:]])
+def test_other_oversized_requests_are_malformed(frame: bytes) -> None:
+    with pytest.raises(Malformed, match=r"frame\.bytes\.max is 500"):
+        feed(shortening(), on_the_wire(frame), [])

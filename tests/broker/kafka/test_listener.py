@@ -118,7 +118,7 @@ def test_who_asks_the_wrong_node_is_told_the_right_one(three: LocalCluster) -> N
     [
         ({"records": b""}, 87),
         ({"records": None}, 87),
-        ({"records": bytes(70)}, 2),
+        ({"records": bytes(70)}, 87),
         ({"acks": 7}, 21),
     ],
 )

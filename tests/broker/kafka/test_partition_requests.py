@@ -84,7 +84,7 @@ async def test_records_are_deleted_to_an_offset_or_to_the_high_watermark(offset:
 async def test_a_produce_waits_for_whom_and_how_long_it_says(acks: int, timeout_ms: int, meant_ms: int) -> None:
     seen: list[Any] = []
 
-    def begin(request: Any, batches: Any, **options: Any) -> Any:
+    def begin(request: Any, batches: Any, source, **options: Any) -> Any:
         seen.append((request, [bytes(each) for each in batches], options))
         return SimpleNamespace(has_refused=False)
 

@@ -8,6 +8,7 @@ import pytest
 
 from ottla.broker.api.batch_gate import BatchGate
 from ottla.broker.api.produce import PendingProduce
+from ottla.broker.api.record_sampling import BatchSource
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import LeaderEpoch
@@ -49,7 +50,9 @@ async def idle() -> None:
 def produce(broker: OneBroker, acks: int = -1) -> asyncio.Task:
     data = a_batch()
     request = ProduceRequest(acks, 60_000, (ProducePartition(TOPIC, 0, len(data)),))
-    pending = PendingProduce(broker.manager, BatchGate(broker.manager.run_blocking, None), request)
+    pending = PendingProduce(
+        broker.manager, BatchGate(broker.manager.run_blocking, None, broker.manager.clock), request, BatchSource()
+    )
     pending.append([memoryview(data)])
     return asyncio.create_task(pending.response())
 

@@ -191,7 +191,6 @@ def test_a_bomb_is_refused(codec: Compression) -> None:
         "0c 00 00 00 03 01 00",  # a key length of -2
         "0c 00 00 00 01 40 00",  # a value longer than the record
         "0e 00 00 00 01 01 02 01",  # a header with a null key
-        "14 00 00 00 01 01 02 04 c3 28 01",  # a header key that is not UTF-8
         "0c 00 00 00 01 01 00 ff",  # bytes after the records
     ],
 )
