@@ -31,7 +31,8 @@ class FetchPartition(Message):
 class FetchRequest(Message, tag="fetch"):
     """Read whole batches below the high watermark, or below the last stable offset if ``committed`` is true.
 
-    The response comes as soon as there is an error or ``min_bytes`` of data, and otherwise after ``max_wait_ms``.
+    The response comes as soon as there is an error or ``min_bytes`` are available, and otherwise after
+    ``max_wait_ms``.
     """
 
     max_wait_ms: Int32
@@ -41,6 +42,7 @@ class FetchRequest(Message, tag="fetch"):
     # the reader's rack; an in-sync follower there may answer (KIP-392)
     rack: Annotated[str, msgspec.Meta(max_length=255)] = ""
     committed: bool = False  # read no records of open transactions, and name the aborted ones
+    skips_empty: bool = False  # leave out batches without records, unless no record follows
 
 
 class ReplicaFetchRequest(Message, tag="replica_fetch"):

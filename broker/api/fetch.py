@@ -1,9 +1,11 @@
 """The request Fetch of consumers: whole batches that are committed. Waits for data if too little is available."""
 
 import asyncio
+from collections.abc import Sequence
 from operator import attrgetter
 
 from ottla.log.environment.file_piece import Content
+from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import FetchPartition, FetchRequest, FetchResponse, FetchResult
@@ -13,6 +15,7 @@ from ..replication.partition_reads import read
 from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
+from .new_partitions import NewPartitions
 
 Answer = tuple[FetchResponse, list[Content]]
 
@@ -20,7 +23,7 @@ TURN = 250
 """Number of partitions that are read before other tasks can run."""
 WAIT_S_MAX = 60.0
 """Limit of the time that a fetch can wait for data."""
-_SIZE = attrgetter("size")
+_SIZE, _ERROR = attrgetter("size"), attrgetter("error")
 
 
 class _LongPoll:
@@ -62,13 +65,22 @@ class LongPolls:
         self._waiting.discard(poll)
 
 
-async def fetch(manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None = None) -> Answer:
+async def fetch(
+    manager: ReplicaManager,
+    request: FetchRequest,
+    polls: LongPolls | None = None,
+    new_partitions: NewPartitions | None = None,
+) -> Answer:
     """Answer a consumer's fetch.
 
-    The response is sent at once if it has ``min_bytes`` or an error. Otherwise the fetch waits for ``max_wait_ms``, or
-    until ``polls`` is ended, and then returns the data available.
+    The response is sent at once if ``min_bytes`` are available, or if it has an error. Otherwise the fetch waits for
+    ``max_wait_ms``, or until ``polls`` is ended, and then returns the data available. A response without data also
+    waits for partitions whose logs are being opened.
     """
     answer = await _read_or_wait(manager, request, polls)
+    refused = [] if any(answer[1]) else list(filter(_ERROR, answer[0].partitions))
+    if refused and new_partitions is not None and await new_partitions.wait_for_logs(refused):
+        answer = await _read_or_wait(manager, request, polls)
     for result in answer[0].partitions:  # only now, because a fetch may read the same batches several times
         if result.size and (replica := manager.find(TopicIdPartition(result.topic_id, result.partition))) is not None:
             replica.traffic.bytes_out += result.size
@@ -77,7 +89,7 @@ async def fetch(manager: ReplicaManager, request: FetchRequest, polls: LongPolls
 
 async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None) -> Answer:
     is_short = len(request.partitions) < TURN  # then no other task runs during a read
-    if is_short and _needs_no_wait(answer := await _read_all(manager, request), request):
+    if is_short and _needs_no_wait(manager, answer := await _read_all(manager, request), request):
         return answer
     polls = LongPolls() if polls is None else polls
     deadline_s = manager.clock.monotonic() + min(request.max_wait_ms / 1000, WAIT_S_MAX)
@@ -85,7 +97,7 @@ async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: L
     watched = _watch(manager, request, poll)
     polls.add(poll)
     try:
-        if not is_short and _needs_no_wait(answer := await _read_all(manager, request), request):
+        if not is_short and _needs_no_wait(manager, answer := await _read_all(manager, request), request):
             return answer
         while not polls.ended and (left_s := deadline_s - manager.clock.monotonic()) > 0:
             try:
@@ -97,7 +109,7 @@ async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: L
                 break
             poll.news.clear()
             answer = await _read_all(manager, request)
-            if _is_complete(answer, request):
+            if _is_complete(manager, answer, request):
                 return answer
     finally:
         polls.remove(poll)
@@ -106,8 +118,8 @@ async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: L
     return await _read_all(manager, request)
 
 
-def _needs_no_wait(answer: Answer, request: FetchRequest) -> bool:
-    return request.max_wait_ms == 0 or _is_complete(answer, request)
+def _needs_no_wait(manager: ReplicaManager, answer: Answer, request: FetchRequest) -> bool:
+    return request.max_wait_ms == 0 or _is_complete(manager, answer, request)
 
 
 def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> list[Replica]:
@@ -151,24 +163,47 @@ def _read_one(
         ), b""
     rack = request.rack
     if not rack:
-        return read(replica, asked, budget, committed=request.committed)
+        return read(replica, asked, budget, committed=request.committed, skips_empty=request.skips_empty)
     if replica.leader is None:
-        return read_as_follower(replica, asked, budget, committed=request.committed)
+        return read_as_follower(replica, asked, budget, committed=request.committed, skips_empty=request.skips_empty)
     near = read_replica(replica.leader, manager.image, Offset(asked.fetch_offset), rack)
-    result, data = read(replica, asked, 0 if near is not None else budget, committed=request.committed)
+    result, data = read(
+        replica, asked, 0 if near is not None else budget, committed=request.committed, skips_empty=request.skips_empty
+    )
     if near is not None and result.error is ErrorCode.NONE and result.diverging is None:
         result.preferred_read_replica = near
     return result, data
 
 
-def _is_complete(answer: Answer, request: FetchRequest) -> bool:
-    response, _ = answer
+def _is_complete(manager: ReplicaManager, answer: Answer, request: FetchRequest) -> bool:
+    results = answer[0].partitions
     if not request.partitions or not request.min_bytes:
         return True  # Kafka's consumers close their fetch session with such a request
-    size = sum(map(_SIZE, response.partitions))
-    if size and (size >= request.min_bytes or size >= request.max_bytes or size >= RESPONSE_BYTES_MAX):
+    size, min_bytes = sum(map(_SIZE, results)), min(request.min_bytes, request.max_bytes, RESPONSE_BYTES_MAX)
+    if size and (size >= min_bytes or _is_available(manager, request, results, min_bytes)):
         return True
     return any(
         r.error is not ErrorCode.NONE or r.diverging is not None or r.preferred_read_replica is not None
-        for r in response.partitions
+        for r in results
     )
+
+
+def _is_available(
+    manager: ReplicaManager, request: FetchRequest, results: Sequence[FetchResult], min_bytes: int
+) -> bool:
+    """Return whether the logs have ``min_bytes`` for this fetch, although its whole batches have fewer.
+
+    As in Kafka's DelayedFetch, each partition counts up to its own limit, and a read from an older segment never waits.
+    """
+    for asked, result in zip(request.partitions, results, strict=True):
+        end = result.last_stable_offset if request.committed else result.high_watermark
+        if end is None or asked.fetch_offset >= end:
+            continue
+        replica = manager.find(TopicIdPartition(asked.topic_id, asked.partition))
+        try:
+            size = None if replica is None else replica.log.bytes_between(Offset(asked.fetch_offset), end)
+        except (LogError, OSError):
+            return True  # the next read reports the error
+        if size is None or (min_bytes := min_bytes - max(result.size, min(size, asked.max_bytes))) <= 0:
+            return True
+    return False

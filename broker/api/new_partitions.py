@@ -1,22 +1,36 @@
 """Waits for partitions that were created a moment ago.
 
-A client that learns of a new topic from one node may send records to their leader before that one has applied the
-metadata or opened the log.
+A client that learns of a new topic from one node may ask its leader before that one has applied the metadata or opened
+the log. An error would do harm: some clients do not retry it, and a consumer that asks again for the end of the log may
+find it behind the first records.
 """
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Protocol
 
-from ottla.log.model import TopicIdPartition
+from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import ProduceResult
 
 from ..replication.replica_manager import ReplicaManager
 
 WAIT_S = 1.0
+"""How long a produce request waits for a topic that this broker does not know."""
+READ_WAIT_S = 0.25
+"""The same for other requests. It is shorter, because the topic may have been deleted while they go on."""
+OPEN_WAIT_S = 10.0
+"""How long a request waits for a log that is being opened."""
 
 _UNKNOWN = (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+
+
+class OfPartition(Protocol):
+    """The part of any request or response that concerns one partition."""
+
+    topic_id: TopicId
+    partition: int
 
 
 class NewPartitions:
@@ -37,16 +51,32 @@ class NewPartitions:
             self._changed.set_result(None)
             self._changed = None
 
-    async def wait(self, places: Iterable[tuple[str, int]]) -> None:
-        """Wait until all these partitions are there, by topic name and number, or ``WAIT_S`` have passed."""
+    async def wait(self, partitions: Sequence[tuple[str, int]], *, for_read: bool = False) -> None:
+        """Wait until this broker knows these partitions, by topic name and number, and has opened their logs."""
+        manager = self._manager
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_S):
-                for name, partition in places:
-                    await self._until_there(name, partition)
+            async with asyncio.timeout(READ_WAIT_S if for_read else WAIT_S):
+                for name, partition in partitions:
+                    await self._until_known(name, partition)
+        topics = manager.image.topics
+        await self._until_open([TopicIdPartition(topics[name].topic_id, n) for name, n in partitions if name in topics])
 
-    async def _until_there(self, name: str, partition: int) -> None:
+    async def wait_for_logs(self, partitions: Iterable[OfPartition]) -> bool:
+        """Wait for the logs of those partitions that this broker is about to lead. Returns whether there were any."""
+        keys = (TopicIdPartition(each.topic_id, each.partition) for each in partitions)
+        opening = list(filter(self._manager.is_opening, keys))
+        if opening:
+            await self._until_open(opening)
+        return bool(opening)
+
+    async def _until_known(self, name: str, partition: int) -> None:
         while (topic := self._manager.image.topics.get(name)) is None or partition >= len(topic.partitions):
             if self._changed is None:
                 self._changed = asyncio.get_running_loop().create_future()
             await asyncio.shield(self._changed)  # others may wait for it too
-        await self._manager.opened(TopicIdPartition(topic.topic_id, partition))
+
+    async def _until_open(self, keys: Iterable[TopicIdPartition]) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(OPEN_WAIT_S):
+                for key in keys:
+                    await self._manager.opened(key)

@@ -43,10 +43,12 @@ def read_usual(
         high_watermark = leader.high_watermark
         stable = log.last_stable_offset(high_watermark)
         limit, room = stable if committed else high_watermark, budget - total
+        if max_bytes <= 0 or budget <= 0:
+            return None  # the first batch is returned whatever the limits are
         if max_bytes > room:
             max_bytes = room
         try:
-            data = log.pass_on(offset, max_bytes, limit) if offset < limit and max_bytes > 0 else b""
+            data = log.read_without_empty(offset, max_bytes, limit) if offset < limit and max_bytes > 0 else b""
         except (LogError, OSError):
             return None
         size = len(data)

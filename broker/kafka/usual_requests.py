@@ -15,7 +15,7 @@ from ottla.raft.metadata.security.state import Operation
 from ..api.fetch import TURN
 from ..api.produce_wait import BegunProduce
 from .caller import Caller, Parts
-from .codec.fetch_request import READ_COMMITTED, TOPIC_IDS_SINCE
+from .codec.fetch_request import FULL_FETCH_EPOCHS, READ_COMMITTED, TOPIC_IDS_SINCE
 from .codec.header import Header
 from .codec.wire import topic_id_of, uvarint
 from .produce import CODEC_AT, OFFSET_0, encode_response
@@ -34,8 +34,8 @@ _PRODUCED = struct.Struct(">Bi2xqqq")  # partitions: 1, index, no error, base of
 _PRODUCED_END = b"\x01" + bytes(8)  # no record errors, no message, no tags twice, no throttle, no tags
 
 # | replica id (to 14) | max wait ms | min bytes | max bytes | isolation | session id | epoch | topics: 1 | id | count |
-_FETCH_START = struct.Struct(">4xiibi4xB16sB")
-_FETCH_START_TO_14 = struct.Struct(">8xiibi4xB16sB")
+_FETCH_START = struct.Struct(">4xiib4xiB16sB")
+_FETCH_START_TO_14 = struct.Struct(">8xiib4xiB16sB")
 _FETCH_PARTITION = struct.Struct(">iiqiqix")
 _FETCH_END = b"\x00\x01\x01\x00"  # no tags of the topic, no forgotten topics, no rack, no tags
 # | correlation id | tags | throttle | error | session id | topics: 1 | id | count |
@@ -61,7 +61,7 @@ def begin_usual_produce(
     if topic is None or (is_judged and not caller.may("write", "topic", name)):
         return None
     request = ProduceRequest(ACKS_ALL, timeout_ms, (ProducePartition(topic.topic_id, partition, len(batch)),))
-    pending = view.api.begin_usual_produce(request, batch, may_be_forgotten=True)
+    pending = view.api.begin_usual_produce(request, batch, caller, may_be_forgotten=True)
     if pending is None:
         return None
     if is_judged:
@@ -115,9 +115,9 @@ def answer_usual_fetch(
     start = at + layout.size
     if version < TOPIC_IDS_SINCE or start > len(frame):
         return None
-    min_bytes, max_bytes, isolation, session_id, topics, label, count = layout.unpack_from(frame, at)
+    min_bytes, max_bytes, isolation, epoch, topics, label, count = layout.unpack_from(frame, at)
     end = start + (count - 1) * _FETCH_PARTITION.size
-    if session_id or topics != _ONE or not _ONE <= count <= _SHORT_MAX or frame[end:] != _FETCH_END:
+    if epoch not in FULL_FETCH_EPOCHS or topics != _ONE or not _ONE <= count <= _SHORT_MAX or frame[end:] != _FETCH_END:
         return None
     if any(frame[start + _FETCH_PARTITION.size - 1 : end : _FETCH_PARTITION.size]):
         return None  # a partition has tags

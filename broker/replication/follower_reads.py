@@ -7,7 +7,7 @@ from ottla.protocol.records import FetchPartition, FetchResult
 from ottla.raft.metadata.image import MetadataImage
 
 from .partition_leader import PartitionLeader
-from .partition_reads import Answer, check_position, refusal, with_transactions
+from .partition_reads import Answer, check_position, read_data, refusal, with_transactions
 from .replica import Refused, Replica
 
 
@@ -29,7 +29,9 @@ def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, 
     return max(near, key=lambda found: (found[0], -found[1]))[1] if near else None
 
 
-def read_as_follower(replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False) -> Answer:
+def read_as_follower(
+    replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
+) -> Answer:
     """Read a partition as its follower, up to the high watermark known here.
 
     If ``committed`` is true, the records end below the last stable offset that follows from it.
@@ -42,15 +44,13 @@ def read_as_follower(replica: Replica, asked: FetchPartition, max_bytes: int, *,
     limit = stable if committed else replica.high_watermark
     try:
         _check(replica, asked)
-        offset, size = Offset(asked.fetch_offset), min(max_bytes, asked.max_bytes)
-        data = log.pass_on(offset, size, limit) if offset < limit and size > 0 else b""
+        data = read_data(replica, asked, max_bytes, limit, skips_empty)
     except Refused as refused:
         return refusal(replica, asked, refused.error, str(refused)), b""
     except LogError as error:
         return refusal(replica, asked, ErrorCode.named(error.code), str(error)), b""
     except OSError as error:
         return refusal(replica, asked, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}"), b""
-    replica.traffic.reads += 1
     result = FetchResult(
         topic_id=asked.topic_id,
         partition=asked.partition,

@@ -67,7 +67,9 @@ def note_damage(replica: Replica, asked: FetchPartition) -> None:
         replica.on_suspicion(replica, Offset(asked.fetch_offset))
 
 
-def read(replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False) -> Answer:
+def read(
+    replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
+) -> Answer:
     """Answer a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
 
     If ``committed`` is true, the records end below the last stable offset. Errors are part of the response; they are
@@ -79,11 +81,13 @@ def read(replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: 
         note_damage(replica, asked)
     except Refused as refused:
         return refusal(replica, asked, refused.error, str(refused)), b""
-    if diverging is not None:
-        return answer_of(replica, asked, leader, 0, diverging), b""
     stable = replica.log.last_stable_offset(leader.high_watermark)
+    if diverging is not None:
+        result = answer_of(replica, asked, leader, 0, diverging)
+        result.last_stable_offset = stable
+        return result, b""
     limit = stable if committed else leader.high_watermark
-    result, data = read_checked(replica, asked, leader, max_bytes, limit)
+    result, data = read_checked(replica, asked, leader, max_bytes, limit, skips_empty)
     if result.error:
         return result, data
     return with_transactions(replica, asked, (result, data), stable, committed=committed)
@@ -109,24 +113,36 @@ def _range_of(aborted: AbortedTransaction) -> AbortedRange:
 
 
 def read_checked(
-    replica: Replica, asked: FetchPartition, leader: PartitionLeader, max_bytes: int, limit: Offset
+    replica: Replica,
+    asked: FetchPartition,
+    leader: PartitionLeader,
+    max_bytes: int,
+    limit: Offset,
+    skips_empty: bool = False,
 ) -> Answer:
     """Answer a reader whose epoch and position have been checked, with records below ``limit``."""
     try:
-        data = read_data(replica, asked, max_bytes, limit)
+        data = read_data(replica, asked, max_bytes, limit, skips_empty)
     except (LogError, OSError) as error:
         return failed_read(replica, asked, error), b""
     return answer_of(replica, asked, leader, len(data), None), data
 
 
-def read_data(replica: Replica, asked: FetchPartition, max_bytes: int, limit: Offset) -> Content:
+def read_data(
+    replica: Replica, asked: FetchPartition, max_bytes: int, limit: Offset, skips_empty: bool = False
+) -> Content:
     """Return the records below ``limit`` for a checked reader. Raises LogError and OSError.
 
-    The caller counts the bytes if it sends them.
+    ``skips_empty`` is explained at ``LogView.read_without_empty``. The caller counts the bytes if it sends them.
     """
     offset, size = Offset(asked.fetch_offset), asked.max_bytes if asked.max_bytes < max_bytes else max_bytes
     # An offset between high watermark and log end is valid for a consumer, but there is nothing to read yet (KIP-392).
-    data = replica.log.pass_on(offset, size, limit) if offset < limit and size > 0 else b""
+    if offset >= limit or size <= 0:
+        data: Content = b""
+    elif skips_empty:
+        data = replica.log.read_without_empty(offset, size, limit)
+    else:
+        data = replica.log.pass_on(offset, size, limit)
     replica.traffic.reads += 1
     return data
 

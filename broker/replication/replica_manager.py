@@ -479,8 +479,15 @@ class ReplicaManager:
         """Stop all syncs because the node stops. Requests that wait for one are not acknowledged."""
         await self._group_sync.stop()
 
+    def is_opening(self, key: TopicIdPartition) -> bool:
+        """Return whether this broker leads the partition in the newest image, and is about to open its log."""
+        is_pending = key in self._opening or (self._applying is not None and key not in self.replicas)
+        return is_pending and self.leader_of(*key)[0] == self.local
+
     async def opened(self, key: TopicIdPartition) -> None:
         """Wait until the log of a replica is open, if it is being opened."""
+        if self._applying is not None and key not in self.replicas and key not in self._opening:
+            await asyncio.wait([self._applying])
         if key in self._opening:
             await asyncio.wait([self._opening[key]])
 

@@ -2,16 +2,17 @@
 
 from collections.abc import Callable
 from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 
 from ..environment.file_piece import Content, content_bytes
 from ..environment.storage import Storage
-from ..errors import OffsetOutOfRange
+from ..errors import CorruptBatch, CorruptLog, OffsetOutOfRange
 from ..model import LeaderEpoch, Offset, OffsetAndEpoch, ProducerEpoch, ProducerId, TopicId, TopicPartition
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.segment import Segment
 from ..segment.segment_facts import SegmentFacts
-from ..segment.segment_reader import offset_after
+from ..segment.segment_reader import offset_after, without_empty_batches
 from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .leader_epochs import LeaderEpochCache
@@ -19,6 +20,9 @@ from .producer_state import OpenTransaction, ProducerStateManager
 from .recovery import Recovered
 from .swap import is_compacted
 from .sync_point import SyncPoint
+
+EMPTY_BATCHES_MAX = 20_000
+"""A read passes over at most so many batches without records, which takes about 30 ms."""
 
 
 class LogView:
@@ -50,6 +54,7 @@ class LogView:
         self._segments = segments
         self.log_start_offset = segments.start_offset
         self.log_end_offset = segments.active.next_offset
+        self.empty_batches_end = Offset(0)  # all batches from this offset on have records
         self._epochs = recovered.epochs
         self._producers: ProducerStateManager = recovered.producers
         self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)  # at any time
@@ -121,6 +126,48 @@ class LogView:
         active = self._segments.active
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
         return segment.pass_on(offset, max_bytes, upper_bound)
+
+    def read_without_empty(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
+        """Return the same as ``pass_on``, but pass over batches without records, also into later segments.
+
+        Compaction and restores leave such batches, and some clients cannot read them. If no record follows below
+        ``upper_bound``, the last empty batch is returned, so that the reader's position advances.
+        """
+        if offset >= self.empty_batches_end:
+            return self.pass_on(offset, max_bytes, upper_bound)
+        data = self.read(offset, max_bytes, upper_bound)
+        if not data or (kept := without_empty_batches(data)):
+            return data and kept
+        offset = self._skip_empty(offset, upper_bound)
+        data = self.read(offset, max_bytes, upper_bound)
+        return without_empty_batches(data) or data
+
+    def _skip_empty(self, offset: Offset, upper_bound: Offset) -> Offset:
+        """Return an offset in the first batch with records from ``offset`` on, or else in the last empty one."""
+        headers = (
+            batch
+            for segment in self._segments.from_offset(offset)
+            for _, batch in segment.scan(segment.position_of(offset))
+        )
+        found = offset
+        try:
+            for batch in islice(headers, EMPTY_BATCHES_MAX):
+                if batch.last_offset >= upper_bound:
+                    break
+                found = batch.last_offset
+                if batch.record_count:
+                    break
+        except CorruptBatch as error:
+            raise CorruptLog(f"{error}; restart the node to check the log") from error
+        return found
+
+    def bytes_between(self, offset: Offset, upper_bound: Offset) -> int | None:
+        """Return the size of the batches from the one with ``offset`` to below ``upper_bound``. Raises CorruptLog.
+
+        Returns None if ``offset`` is in an older segment.
+        """
+        segment = self._segments.containing(upper_bound)
+        return None if offset < segment.base_offset else segment.position_of(upper_bound) - segment.position_of(offset)
 
     def last_batch_from(self, offset: Offset) -> bytes | None:
         """Return everything from ``offset`` to the log's end if that is one small batch in memory. Otherwise None."""

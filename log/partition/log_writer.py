@@ -281,6 +281,8 @@ class LogWriter(LogView):
         if active.first_append_ms is None:
             active.first_append_ms = now_ms
         for batch in run:
+            if not batch.record_count:
+                self.empty_batches_end = batch.next_offset
             if batch.producer_id is not None and (aborted := self._producers.update(batch, now_ms)) is not None:
                 active.aborted.append(aborted)
                 self.has_aborted = True

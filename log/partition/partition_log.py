@@ -59,6 +59,7 @@ class PartitionLog(LogWriter):
         bind_to_topic(storage, directory, topic_id)
         refuse_condemned(storage, directory)
         finish_swaps(storage, directory, index_interval_bytes=config.index_interval_bytes)
+        has_gaps = is_compacted(storage, directory)
         recovered = recover(
             storage,
             directory,
@@ -66,13 +67,15 @@ class PartitionLog(LogWriter):
             recovery_point=recovery_point,
             clean=clean,
             now_ms=clock.now_ms(),
-            cleaned_to=OFFSET_MAX if is_compacted(storage, directory) else Offset(0),
+            cleaned_to=OFFSET_MAX if has_gaps else Offset(0),
             power_was_lost=power_was_lost,
         )
         end = recovered.segments[-1].next_offset
         shared = data_directory or DataDirectory(storage, directory, clock)
         durable = end if clean else recovery_point
         log = cls(storage, directory, topic_partition, topic_id, config, clock, shared, recovered, durable)
+        if has_gaps or config.compacts or config.restore_backup:
+            log.empty_batches_end = end
         if log_start_offset > end:
             # A power failure lost the last appends. Records below the log start offset were deleted anyway, and none of
             # their offsets may be used again.
@@ -156,6 +159,7 @@ class PartitionLog(LogWriter):
 
         Returns False if the log was truncated meanwhile; ``new`` is deleted then.
         """
+        self.empty_batches_end = max(self.empty_batches_end, new.next_offset)
         return not self._durability.closed and self._swap.finish(old, new)
 
     def abandon_swap(self, new: Segment) -> None:

@@ -26,6 +26,7 @@ TAIL_BYTES_MAX = 8 << 10
 
 # The fields needed to read a batch: | base_offset: i64 | length: i32 | 11 bytes | last_offset_delta: i32 |
 EXTENT = struct.Struct(">qi11xi")
+LENGTH_AND_COUNT = struct.Struct(">8xi45xi")
 
 
 class ScannedBatch(NamedTuple):
@@ -262,3 +263,17 @@ def offset_after(data: bytes) -> Offset:
         position += length + PREFIX_SIZE
         next_offset = base_offset + last_delta + 1
     return Offset(next_offset)
+
+
+def without_empty_batches(data: bytes) -> bytes:
+    """Return those of the whole batches in ``data`` that have records."""
+    parts = []
+    start = position = 0
+    while position < len(data):
+        length, record_count = LENGTH_AND_COUNT.unpack_from(data, position)
+        end = position + length + PREFIX_SIZE
+        if not record_count:
+            parts.append(data[start:position])
+            start = end
+        position = end
+    return b"".join((*parts, data[start:])) if parts else data

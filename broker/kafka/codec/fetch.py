@@ -55,7 +55,7 @@ async def fetch(
     read = partial(decode_fetch, frame, body_at, version, view.image.topics, bytes_max)
     is_large = len(frame) > LARGE_REQUEST_BYTES
     asked = await run_aside(read) if is_large else read()
-    if asked.session_id:
+    if asked.is_incremental:
         return _refusal(header, _FETCH_SESSION_ID_NOT_FOUND)
     head = response_header(key, version, correlation_id)
     if view.api.meter.is_set and (pause_ms := charge(view, caller, CONSUME, 0)):
@@ -108,13 +108,7 @@ def _without_unknown_epoch(result: FetchResult) -> FetchResult:
     end, current = result.diverging, result.leader_epoch
     if end is None or current is None or end.leader_epoch <= current:
         return result
-    return FetchResult(
-        result.topic_id,
-        result.partition,
-        ErrorCode.OFFSET_OUT_OF_RANGE,
-        log_start_offset=result.log_start_offset,
-        aborted=result.aborted,
-    )
+    return FetchResult(result.topic_id, result.partition, ErrorCode.OFFSET_OUT_OF_RANGE)
 
 
 def encode_fetch(
@@ -158,7 +152,7 @@ def _before_records(result: FetchResult, version: int, flexible: bool, length: i
     high_watermark = -1 if result.high_watermark is None else result.high_watermark
     stable = high_watermark if result.last_stable_offset is None else result.last_stable_offset
     if version >= 5:
-        log_start = -1 if result.log_start_offset is None else result.log_start_offset
+        log_start = -1 if error or result.log_start_offset is None else result.log_start_offset
         text = _OFFSETS_AND_LOG_START.pack(result.partition, error, high_watermark, stable, log_start)
     else:
         text = _OFFSETS.pack(result.partition, error, high_watermark, stable)

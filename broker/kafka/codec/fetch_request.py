@@ -24,18 +24,20 @@ from .wire import NO_TOPIC_ID, Cursor, string, topic_id_of
 TOPIC_IDS_SINCE = 13
 INT32_MAX = 2**31 - 1
 READ_COMMITTED = 1
+FULL_FETCH_EPOCHS = (-1, 0)
 _FLEXIBLE_SINCE = SERVED[ApiKey.FETCH].flexible
 _LIMITS = struct.Struct(">iiib")
-_LIMITS_AND_SESSION = struct.Struct(">iiibi4x")
+_LIMITS_AND_SESSION = struct.Struct(">iiibii")
 
 
 class Asked(NamedTuple):
     """A decoded Fetch request.
 
-    ``labels`` has each partition's topic as the client named it, encoded for the response.
+    ``labels`` has each partition's topic as the client named it, encoded for the response. ``is_incremental``
+    means that the request continues a fetch session (KIP-227). The epochs -1 and 0 do not, whatever the session id is.
     """
 
-    session_id: int
+    is_incremental: bool
     request: FetchRequest
     labels: list[bytes]
 
@@ -45,14 +47,15 @@ def decode_fetch(
 ) -> Asked:
     """Decode the request from ``position`` on. Raises Malformed.
 
-    ``bytes_max`` limits the size of the response. A topic with an unknown name gets an id that no topic has.
+    ``bytes_max`` limits the size of the response. A topic with an unknown name gets an id that no topic has. Limits
+    below 1 count as 1, because the first batch is returned whatever they are (KIP-74).
     """
     flexible = version >= _FLEXIBLE_SINCE
     cursor = BoundedCursor(frame, position)
     if version <= 14:
         cursor.int32()  # the replica id: followers do not use this protocol
-    limits = cursor.fields(_LIMITS_AND_SESSION) if version >= 7 else (*cursor.fields(_LIMITS), 0)
-    max_wait_ms, min_bytes, max_bytes, isolation, session_id = limits
+    limits = cursor.fields(_LIMITS_AND_SESSION) if version >= 7 else (*cursor.fields(_LIMITS), 0, -1)
+    max_wait_ms, min_bytes, max_bytes, isolation, _, session_epoch = limits
     partitions: list[FetchPartition] = []
     labels: list[bytes] = []
     for _ in range(cursor.counted(flexible) or 0):
@@ -65,12 +68,13 @@ def decode_fetch(
     request = FetchRequest(
         max_wait_ms=max_wait_ms if max_wait_ms > 0 else 0,
         min_bytes=min_bytes if min_bytes > 0 else 0,
-        max_bytes=max(0, min(max_bytes, bytes_max)),
+        max_bytes=max(1, min(max_bytes, bytes_max)),
         partitions=tuple(partitions),
         rack=_rack(cursor, version, flexible),
         committed=isolation == READ_COMMITTED,
+        skips_empty=True,
     )
-    return new_tuple(Asked, (session_id, request, labels))
+    return new_tuple(Asked, (session_epoch not in FULL_FETCH_EPOCHS, request, labels))
 
 
 def _topic(cursor: BoundedCursor, version: int, flexible: bool, topics: Mapping[str, Topic]) -> tuple[TopicId, bytes]:
@@ -115,7 +119,7 @@ def _partition(cursor: BoundedCursor, version: int, topic_id: TopicId) -> FetchP
         offset,
         None if current < 0 else current,
         None if last < 0 else last,
-        max_bytes if max_bytes > 0 else 0,
+        max_bytes if max_bytes > 0 else 1,
     )
 
 

@@ -38,6 +38,9 @@ _POSITIONS = {_LATEST: LATEST, _EARLIEST: EARLIEST, _MAX_TIME: MAX_TIME, _EARLIE
 
 async def list_offsets(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
     """Answer ListOffsets."""
+    if len(view.image.brokers) > 1:  # the client may know a new partition from another node
+        named = [(topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions]
+        await view.api.new_partitions.wait(named, for_read=True)
     queries = tuple(_query(view, topic.name, asked) for topic in request.topics for asked in topic.partitions)
     committed = field(request, "isolation_level", 0) == READ_COMMITTED
     response = await view.ask(ListOffsetsRequest(queries, committed), ListOffsetsResponse)
@@ -48,7 +51,7 @@ async def list_offsets(view: BrokerView, caller: Caller, header: Header, request
         nothing = {"partition_index": result.partition, "timestamp": -1, "offset": -1, "leader_epoch": -1}
         if (topic, asked.partition_index) in twice:
             return {**nothing, "error_code": ErrorCode.INVALID_REQUEST}
-        if header.version < _SINCE.get(asked.timestamp, 0):
+        if header.version < _SINCE.get(asked.timestamp, 0) or asked.timestamp < _LATEST_TIERED:
             return {**nothing, "error_code": ErrorCode.UNSUPPORTED_VERSION}
         return _offset(asked, result, header)
 
@@ -88,10 +91,10 @@ def _offset(asked: Entity, result: OffsetResult, header: Header) -> Fields:
 def _error(asked: Entity, result: OffsetResult, header: Header) -> ErrorCode:
     """Return the error for the client.
 
-    There is no tiered storage, so its latest offset is not found. Other unknown negative timestamps are not supported.
+    There is no tiered storage, so its latest offset is not found.
     """
-    if result.error is ErrorCode.INVALID_REQUEST and asked.timestamp < 0:
-        return ErrorCode.NONE if asked.timestamp == _LATEST_TIERED else ErrorCode.UNSUPPORTED_VERSION
+    if result.error is ErrorCode.INVALID_REQUEST and asked.timestamp == _LATEST_TIERED:
+        return ErrorCode.NONE
     if result.error is ErrorCode.OFFSET_NOT_AVAILABLE and header.version < NOT_AVAILABLE_SINCE:
         return ErrorCode.LEADER_NOT_AVAILABLE
     return by_name(result.error)

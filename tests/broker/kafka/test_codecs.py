@@ -152,9 +152,9 @@ def test_fetch_requests_are_read_as_kio_writes_them(version: int, data: st.DataO
     partitions = [partition for topic in entity.topics for partition in topic.partitions]
     written = body_of(entity)
     found = decode_fetch(memoryview(b"head" + written), 4, version, {})
-    assert found.session_id == getattr(entity, "session_id", 0)
+    assert found.is_incremental == (getattr(entity, "session_epoch", -1) not in (-1, 0))
     assert found.request.max_wait_ms == max(0, milliseconds(entity.max_wait))
-    assert (found.request.min_bytes, found.request.max_bytes) == (max(0, entity.min_bytes), max(0, entity.max_bytes))
+    assert (found.request.min_bytes, found.request.max_bytes) == (max(0, entity.min_bytes), max(1, entity.max_bytes))
     assert found.request.rack == getattr(entity, "rack_id", "")
     for topic, read, label in zip(topics, found.request.partitions, found.labels, strict=True):
         if version >= 13:
@@ -164,7 +164,7 @@ def test_fetch_requests_are_read_as_kio_writes_them(version: int, data: st.DataO
             assert label == string(topic.topic, is_flexible(ApiKey.FETCH, version))
     for asked, read in zip(partitions, found.request.partitions, strict=True):
         assert (read.partition, read.fetch_offset) == (asked.partition, asked.fetch_offset)
-        assert read.max_bytes == max(0, asked.partition_max_bytes)
+        assert read.max_bytes == max(1, asked.partition_max_bytes)
         for ours, name in (
             (read.current_leader_epoch, "current_leader_epoch"),
             (read.last_fetched_epoch, "last_fetched_epoch"),
@@ -226,7 +226,8 @@ def test_fetch_responses_are_written_as_kio_reads_them(version: int, data: st.Da
         unknown = result.error is ErrorCode.UNKNOWN_TOPIC_ID and version < 13
         assert partition.error_code == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if unknown else result.error)
         if version >= 5:
-            assert partition.log_start_offset == (-1 if result.log_start_offset is None else result.log_start_offset)
+            is_known = not result.error and result.log_start_offset is not None
+            assert partition.log_start_offset == (result.log_start_offset if is_known else -1)
         if version >= 12:
             about_leaders = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
             told = result.leader if result.error in about_leaders and result.leader is not None else -1

@@ -1,6 +1,7 @@
 """The first records to a new topic, sent before their leader has applied the metadata or opened the log."""
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -8,6 +9,8 @@ from ottla.broker.api import new_partitions
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import LocalCluster, cluster
 
+from ...compatibility.differential.pair import Broker
+from ...compatibility.differential.scenarios import offsets_request
 from .kio_bytes import frame_of, read_response, split_header
 from .node import Raw
 from .test_answers import batch, create, error_of, fetch, found, produce, result_of
@@ -23,6 +26,7 @@ def three() -> Iterator[LocalCluster]:
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give the node enough time, however busy the machine is."""
     monkeypatch.setattr(new_partitions, "WAIT_S", 60.0)
+    monkeypatch.setattr(new_partitions, "READ_WAIT_S", 60.0)
 
 
 def make(three: LocalCluster, name: str) -> None:
@@ -37,6 +41,16 @@ def test_no_first_record_fails(three: LocalCluster) -> None:
         for number in range(12):
             make(three, f"fresh-{number}")
             assert error_of(leader.ask(produce(f"fresh-{number}", batch()))) == 0
+
+
+def test_the_end_of_a_topic_that_is_not_known_yet_is_before_its_first_record(three: LocalCluster) -> None:
+    with closing(Broker(three.kafka_servers[0])) as consumer:
+        consumer.send(ApiKey.LIST_OFFSETS, 1, offsets_request("awaited", -1))
+        make(three, "awaited")
+        with Raw(three.kafka_servers[0]) as producer:
+            assert error_of(producer.ask(produce("awaited", batch()))) == 0
+        [end] = consumer.receive(ApiKey.LIST_OFFSETS, 1)["topics"][0]["partitions"]
+        assert (end["error_code"], end["offset"]) == (0, 0)
 
 
 def test_records_for_a_topic_that_is_not_known_yet_are_stored_in_order(three: LocalCluster) -> None:

@@ -66,7 +66,7 @@ def test_times_that_mean_something_else(raw: Raw, timestamp: int, code: int, par
         name="a", partitions=(asked(partition_index=partition, current_leader_epoch=-1, timestamp=timestamp),)
     )
     [result] = raw.ask(schema(replica_id=-1, isolation_level=0, topics=(wanted,))).topics[0].partitions
-    assert (result.error_code, result.offset) == (code if found else 3, -1)
+    assert (result.error_code, result.offset) == (code if found or code else 3, -1)
 
 
 def test_configs_are_all_told_of_where_none_are_named(raw: Raw) -> None:
