@@ -91,7 +91,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     A member of the consumer protocol may give its id and epoch, to learn whether it was fenced (STALE_MEMBER_EPOCH,
     UNKNOWN_MEMBER_ID). With ``require_stable``, partitions get UNSTABLE_OFFSET_COMMIT if an open transaction may still
     change their offset. Without it, transactions count once they are committed. ``with_pending`` adds the
-    offsets of open ones.
+    offsets of open ones. Kafka clients may commit negative offsets, which count as none without ``with_negative``.
     """
 
     group_id: GroupId
@@ -100,6 +100,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     member_epoch: Int32 | None = None
     require_stable: bool = False
     with_pending: bool = False
+    with_negative: bool = False
 
 
 class FetchedOffset(Message):

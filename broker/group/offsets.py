@@ -92,7 +92,7 @@ def commit(
 
 
 def _why_not(asked: CommitPartition, find_topic: FindTopic, metadata_bytes_max: int) -> ErrorCode:
-    if len(asked.metadata.encode()) > metadata_bytes_max:
+    if len(asked.metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
     found = find_topic(asked.topic)
     if found is None or asked.partition >= found[1]:
@@ -111,16 +111,21 @@ def fetch(offsets: Offsets, request: OffsetFetchRequest, find_topic: FindTopic) 
     waiting = offsets.pending.of(request.group_id)
     unstable = waiting if request.require_stable else {}
     pending = waiting if request.with_pending else {}
+    lowest = -(2**63) if request.with_negative else 0
     wanted: Iterable[TopicAndPartition]
     if request.partitions is None:
-        current = {where for where, value in held.items() if _is_of_current(where, value, find_topic)}
+        current = {
+            where
+            for where, value in held.items()
+            if value.offset >= lowest and _is_of_current(where, value, find_topic)
+        }
         wanted = sorted(current | unstable.keys() | pending.keys())
     else:
         wanted = ((asked.topic, asked.partition) for asked in request.partitions)
     return tuple(
         FetchedOffset(*where, error=ErrorCode.UNSTABLE_OFFSET_COMMIT)
         if where in unstable
-        else _fetched(where, held.get(where), pending.get(where, {}), find_topic)
+        else _fetched(where, held.get(where), pending.get(where, {}), find_topic, lowest)
         for where in wanted
     )
 
@@ -138,9 +143,12 @@ def _fetched(
     value: CommittedOffset | None,
     waiting: Mapping[ProducerId, CommittedOffset],
     find_topic: FindTopic,
+    lowest: int,
 ) -> FetchedOffset:
     pending = list(waiting.values())[-1].offset if waiting else None
-    if value is None or not _is_of_current(where, value, find_topic):
+    if pending is not None and pending < lowest:
+        pending = None
+    if value is None or value.offset < lowest or not _is_of_current(where, value, find_topic):
         return FetchedOffset(*where, pending=pending)
     return FetchedOffset(*where, value.offset, value.leader_epoch, value.metadata, value.topic_id, pending=pending)
 

@@ -36,10 +36,10 @@ def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int)
 
 
 def _committed(table: GroupTable, group_id: str) -> dict[Place, Offset]:
-    """Return the offsets, without those of a deleted topic, whose name may have a new topic."""
+    """Return the offsets, without negative ones and those of a deleted topic, whose name may have a new topic."""
     found: dict[Place, Offset] = {}
     for place, value in table.offsets.of(group_id).items():
         topic = table.find_topic(place[0])
-        if topic is not None and value.topic_id in (None, topic[0]):
+        if topic is not None and value.offset >= 0 and value.topic_id in (None, topic[0]):
             found[place] = value.offset
     return found

@@ -316,8 +316,10 @@ class Shard(GroupTable):
             self.classic.check_commit(
                 group, request.member_id, request.group_instance_id, epoch, now_s, in_transaction=transactional
             )
-        elif group is None:
-            if epoch is not None:  # without an epoch, it is a consumer that assigns its own partitions
+        elif group is None:  # without an epoch, it is a consumer that assigns its own partitions
+            if epoch is not None and request.group_id in self.offsets:
+                raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"{request.group_id} has no members")
+            if epoch is not None:
                 raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
         elif isinstance(group, StreamsGroupState):
             if group.members or epoch is not None:

@@ -70,7 +70,7 @@ class BrokerView:
         ``checked`` first checks the limits of the request's fields, as the decoder of the HTTP streams does.
         """
         if checked:
-            _check_bounds(request)
+            check_bounds(request)
         response, _ = await self.api.begin(request, memoryview(b""))
         if isinstance(response, ErrorResponse):
             raise Refused(response.error, response.message)
@@ -133,7 +133,8 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Request)
 
 
-def _check_bounds(request: Request) -> None:
+def check_bounds(request: Request) -> None:
+    """Raise Refused if a field exceeds the limits that the decoder of the HTTP streams has."""
     try:
         _decoder.decode(_encoder.encode(request))
     except msgspec.ValidationError as error:

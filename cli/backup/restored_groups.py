@@ -86,6 +86,7 @@ async def restore_offsets(
         partitions = [
             CommitPartition(name, partition, value.offset, metadata=value.metadata)
             for (topic, partition), value in sorted(committed.items())
+            if value.offset >= 0  # a Kafka client has reset the others, which is the same as no offset
             if (name := _new_name(names, topic, value.topic_id)) is not None
         ]
         for some in _pieces(partitions):

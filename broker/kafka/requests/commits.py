@@ -21,17 +21,20 @@ from ottla.protocol.groups import (
     OffsetPartition,
 )
 from ottla.protocol.records import MAX_REQUEST_PARTITIONS
-from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.levels import level_to_use
 
 from ...replication.replica import Refused
 from ..caller import Caller
 from ..codec.entities import Answer, Entity, Fields, field, id_of, pieces, uuid_of
 from ..codec.header import Header
 from ..versions import ApiKey
-from ..view import BrokerView
+from ..view import BrokerView, check_bounds
 
 NO_GROUP_SINCE = 9
 """First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
+NEGATIVE_OFFSETS_LEVEL = 3
+"""The cluster level from which on negative offsets are stored. Older nodes would give them to the SDK as positions."""
 NAMED_MAX = 1_000
 """If a client asks for more partitions, all offsets of the group are fetched. Usually there are fewer."""
 
@@ -70,7 +73,7 @@ async def offset_commit(view: BrokerView, caller: Caller, header: Header, reques
 async def commit_all(
     view: BrokerView, topics: Sequence[Entity], commit: OffsetCommitRequest, known: Callable[[ErrorCode], ErrorCode]
 ) -> Fields:
-    """Commit the offsets of ``topics``. An offset or partition number below 0 is refused alone.
+    """Commit the offsets of ``topics``. An invalid partition is refused alone.
 
     ``known`` returns an error that the client's version knows.
     """
@@ -81,20 +84,34 @@ async def commit_all(
         if place.name is not None
         for asked in topic.partitions
     ]
-    errors = {(name, asked.partition_index): ErrorCode.INVALID_REQUEST for name, _, asked in named if _is_bad(asked)}
-    commits = (_commit(name, topic, asked) for name, topic, asked in named if not _is_bad(asked))
-    for some in [*pieces(commits, MAX_REQUEST_PARTITIONS)] or [()]:
+    why_not = partial(_why_not, view.image)
+    errors = {(name, asked.partition_index): error for name, _, asked in named if (error := why_not(name, asked))}
+    commits = (_commit(name, topic, asked) for name, topic, asked in named if not why_not(name, asked))
+    for some in pieces(commits, MAX_REQUEST_PARTITIONS):
         errors.update(await _committed(view, replace(commit, partitions=some), known))
     return {"topics": _outcomes(topics, places, errors)}
 
 
-def _is_bad(asked: Entity) -> bool:
-    return bool(asked.committed_offset < 0 or asked.partition_index < 0)
+def _why_not(image: MetadataImage, topic: str, asked: Entity) -> ErrorCode:
+    """Return the error that a partition gets whatever the state of the group is."""
+    known = image.topics.get(topic)
+    if known is None or not 0 <= asked.partition_index < len(known.partitions):
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if asked.committed_offset < 0 and level_to_use(image) < NEGATIVE_OFFSETS_LEVEL:
+        return ErrorCode.INVALID_REQUEST
+    return ErrorCode.NONE
 
 
 async def _committed(view: BrokerView, commit: OffsetCommitRequest, known: Callable[[ErrorCode], ErrorCode]) -> Errors:
     try:
-        response = await view.ask(commit, OffsetCommitResponse, checked=True)
+        # Only Kafka clients may commit negative offsets, so the limits of the SDK's requests do not apply to these.
+        check_bounds(
+            replace(
+                commit,
+                partitions=tuple(replace(each, offset=0) if each.offset < 0 else each for each in commit.partitions),
+            )
+        )
+        response = await view.ask(commit, OffsetCommitResponse)
     except Refused as refused:
         response = OffsetCommitResponse(refused.error)
     if response.error is not ErrorCode.NONE:
@@ -166,7 +183,9 @@ async def _fetched(
     """Fetch a group's offsets. The result builds the answer, which takes long for many partitions."""
     places = None if asked.topics is None else [_place(view, topic) for topic in asked.topics]
     wanted = None if places is None else _wanted(places, asked.topics)
-    fetch = OffsetFetchRequest(group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable)
+    fetch = OffsetFetchRequest(
+        group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
+    )
     try:
         response = await view.ask(fetch, OffsetFetchResponse, checked=True)
     except Refused as refused:
@@ -192,6 +211,7 @@ def _wanted(places: Sequence[_Place], topics: Sequence[Entity]) -> tuple[OffsetP
         for place, topic in zip(places, topics, strict=True)
         if place.name is not None
         for number in topic.partition_indexes
+        if number >= 0
     )
 
 

@@ -34,7 +34,7 @@ class FakeView:
         self.api = SimpleNamespace(meter=Meter(), now_s=lambda: 0.0)
         self.asked: list[Any] = []
         self._addresses = {BrokerId(n): a for n, a in (addresses or {1: Address("h", 9092)}).items()}
-        topic = SimpleNamespace(topic_id=TOPIC_ID, name="t", partitions=())
+        topic = SimpleNamespace(topic_id=TOPIC_ID, name="t", partitions=range(20_000))
         self.image = SimpleNamespace(
             feature_level=1,
             open_level=1,

@@ -149,10 +149,10 @@ async def test_members_are_described_as_java_shows_them() -> None:
 # --- offsets of groups ------------------------------------------------------------------------------------------------
 
 
-def commit(version: int, generation: int = 4, epoch: int = 2, **topic: Any) -> Any:
+def commit(version: int, generation: int = 4, epoch: int = 2, offset: int = 9, **topic: Any) -> Any:
     schema = request_class(ApiKey.OFFSET_COMMIT, version)
     partition = inner(schema, "topics", "partitions")(
-        partition_index=3, committed_offset=9, committed_leader_epoch=epoch, committed_metadata="words"
+        partition_index=3, committed_offset=offset, committed_leader_epoch=epoch, committed_metadata="words"
     )
     topics = (inner(schema, "topics")(**topic, partitions=(partition,)),)
     return schema(group_id="g", generation_id_or_member_epoch=generation, member_id="m", topics=topics)
@@ -189,9 +189,16 @@ async def test_a_commit_that_is_refused_is_told_at_each_partition(
 async def test_a_commit_to_an_id_that_is_nobodys_is_told_so() -> None:
     view = FakeView(OffsetCommitResponse(ErrorCode.NONE))
     assert code_of(await handled(view, commit(10, topic_id=NO_ID))) == 100
-    assert view.asked[0].partitions == ()
+    assert view.asked == []
     assert code_of(await handled(view, commit(10, topic_id=ID))) == 0
-    assert view.asked[1].partitions[0].topic == "t"
+    assert view.asked[0].partitions[0].topic == "t"
+
+
+@pytest.mark.parametrize(("level", "error"), [(2, 42), (3, 0)])
+async def test_a_negative_offset_needs_level_3(level: int, error: int) -> None:
+    view = FakeView(OffsetCommitResponse(ErrorCode.NONE))
+    view.image.open_level = level
+    assert code_of(await handled(view, commit(8, offset=-2, name="t"))) == error
 
 
 async def test_committed_offsets_all_none_or_some() -> None:

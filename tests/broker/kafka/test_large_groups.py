@@ -95,10 +95,10 @@ async def test_an_error_counts_for_the_partitions_that_it_is_about() -> None:
     assert found == [0] * 10_000 + [16] * 5_000
 
 
-def test_a_bad_offset_is_refused_alone(raw: Raw) -> None:
-    assert codes(raw.ask(commit("bad", {0: -1001, 1: 7, -1: 3}))) == {0: 42, 1: 0, -1: 42}
+def test_a_bad_partition_is_refused_alone(raw: Raw) -> None:
+    assert codes(raw.ask(commit("bad", {0: -1001, 1: 7, -1: 3}))) == {0: 0, 1: 0, -1: 3}
     [topic] = raw.ask(fetch("bad", [0, 1])).groups[0].topics
-    assert [each.committed_offset for each in topic.partitions] == [-1, 7]
+    assert [each.committed_offset for each in topic.partitions] == [-1001, 7]
 
 
 def test_the_assignments_of_a_large_group(raw: Raw) -> None:
