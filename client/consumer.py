@@ -290,6 +290,7 @@ class Consumer(Places, Generic[K, V]):
             topics=(self.topic,),
             partitions=len(partitions),
             records_read=self._reader.records_read - self._given_back - len(self.lent),
+            unreadable_records=self._reader.unreadable_records,
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
             lag=sum(partition.lag(self.position(partition.number)) or 0 for partition in partitions),
             commits=0,

@@ -446,6 +446,7 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
             topics=self.topics,
             partitions=len(partitions),
             records_read=self._reader.records_read - self._hand.unshown,
+            unreadable_records=self._reader.unreadable_records,
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
             lag=sum(lag or 0 for lag in self.lag().values()),
             commits=self._commits.count,

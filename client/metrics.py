@@ -31,6 +31,7 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
 
     ``lag`` is the sum over all partitions, from high watermarks that are a few seconds old at most. ``records_read``
     includes skipped records. ``buffered_bytes`` counts prefetched records. ``commits`` is 0 without a group.
+    ``unreadable_records`` counts those of the batches that ``skip_unreadable`` has skipped.
     """
 
     group: str | None
@@ -41,6 +42,7 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
     lag: int
     commits: int
     seconds: float
+    unreadable_records: int = 0
 
 
 class ClientMetrics(msgspec.Struct, frozen=True, kw_only=True):

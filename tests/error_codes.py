@@ -304,7 +304,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "A leader or coordinator is changing or missing.",
         "If it lasts: `ottla doctor`",
     ),
-    "CORRUPT-MESSAGE": ("A batch of records is damaged.", "Clients send it again; to read on, `seek` past it."),
+    "CORRUPT-MESSAGE": (
+        "A batch of records is damaged.",
+        "Clients send it again; readers can [skip it](kafka.md#unreadable-batches).",
+    ),
     "ELIGIBLE-LEADERS-NOT-AVAILABLE PREFERRED-LEADER-NOT-AVAILABLE": (
         "The replica to lead is down, drained or not in sync.",
         "[No leader](operations.md#no-leader)",

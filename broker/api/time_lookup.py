@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from ottla.log.batch.records import Record, RecordBatch, batches_in
 from ottla.log.environment.run_blocking import RunBlocking
+from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset
 
 from ..replication.replica import Replica
@@ -58,7 +59,11 @@ async def _search(
     batch: RecordBatch, start: Offset, wanted: Callable[[Record], bool], run_blocking: RunBlocking
 ) -> Found | None:
     def search() -> Found | None:
-        for record in batch.records():
+        try:
+            records = batch.records()
+        except CorruptBatch:  # a record may be in it, so a reader must begin here, and reports or skips it
+            return Found(max(batch.base_offset, start), batch.max_timestamp)
+        for record in records:
             if record.offset >= start and wanted(record):
                 return Found(Offset(record.offset), record.timestamp_ms)
         return None

@@ -17,7 +17,7 @@ DIGITS_MAX = 20
 OFFSET_MAX = 1 << 62
 CUT_MAX = 1 << 30
 PARTITION_MAX = 1 << 30
-PARAMETERS = ("cut", "from", "group", "isolation", "limit", "partition", "type")
+PARAMETERS = ("cut", "from", "group", "isolation", "limit", "partition", "skip_unreadable", "type")
 ISOLATIONS = ("read_committed", "read_uncommitted")
 
 
@@ -43,6 +43,7 @@ class ReadOptions(NamedTuple):
     kind: Kind | None = None
     isolation: str = ISOLATIONS[0]
     cut: int | None = None  # the bytes of each key, value and header that are shown
+    skip_unreadable: bool = False
 
 
 def read_options(request: web.Request, now_ms: int) -> ReadOptions:
@@ -61,7 +62,14 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
         kind=_kind(query.get("type")),
         isolation=_isolation(query.get("isolation", ISOLATIONS[0])),
         cut=whole(query["cut"], "cut", CUT_MAX, smallest=1) if "cut" in query else None,
+        skip_unreadable=_flag(query.get("skip_unreadable", "false"), "skip_unreadable"),
     )
+
+
+def _flag(text: str, name: str) -> bool:
+    if text.lower() not in ("true", "false"):
+        raise ValueError(f"{name} is {text[:50]!r}, not true or false")
+    return text.lower() == "true"
 
 
 def _isolation(text: str) -> str:

@@ -26,7 +26,7 @@ async def open_consumer(
     first = EARLIEST if isinstance(start, Moment | Last | int) else start
     partitions = None if options.partition is None else [options.partition]
     codecs = {} if options.kind == "BINARY" else {"key": Readable(), "value": Readable()}
-    reading = {"isolation": options.isolation, **codecs, **reading}
+    reading = {"isolation": options.isolation, "skip_unreadable": options.skip_unreadable, **codecs, **reading}
     async with client.consumer(topic, start=first, partitions=partitions, **reading) as consumer:
         if isinstance(start, Moment):
             await consumer.seek_to_time(start.timestamp_ms)

@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from ottla.log.batch.rebuilding import decompressed, rebuilt
+from ottla.log.batch.record_decoder import Columns, decode_records
 from ottla.log.batch.record_spans import RecordSpan, record_spans
 from ottla.log.batch.records import Record, RecordBatch, whole_batches_in
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
@@ -131,8 +132,9 @@ class StoredJobs:
                 continue
             parsed = self._parse(batch)
             try:
-                jobs.found(batch.next_offset, parsed.offsets, _delayed(parsed), now_ms)
-            except CorruptBatch as error:
+                columns = decode_records(batch, parsed.data, 0)  # no worker may get a batch that it cannot read
+                jobs.found(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
+            except (CorruptBatch, IndexError) as error:
                 raise self._corrupt(batch, error) from error
 
     def _parse(self, batch: RecordBatch) -> _Parsed:
@@ -156,9 +158,10 @@ class StoredJobs:
             self._window_bytes -= len(parsed.data)
             del self._bases[bisect_left(self._bases, base)]
 
-    def _corrupt(self, batch: RecordBatch, error: CorruptBatch) -> Refused:
+    def _corrupt(self, batch: RecordBatch, error: Exception) -> Refused:
         self._replica.on_suspicion(self._replica, batch.base_offset)
-        return Refused(ErrorCode.CORRUPT_MESSAGE, str(error))
+        message = f"the batch with offsets {batch.base_offset} to {batch.last_offset} cannot be read: {error}"
+        return Refused(ErrorCode.CORRUPT_MESSAGE, message)
 
     def _batch_with(self, offset: Offset) -> _Parsed | None:
         """Return the batch that contains an offset, or None if it was removed. Raises Refused."""
@@ -273,12 +276,12 @@ def _close(result: Cut, parsed: _Parsed, spans: list[RecordSpan]) -> None:
         result.batches.append(rebuilt(parsed.batch, parsed.data, spans, compressed=False))
 
 
-def _delayed(parsed: _Parsed) -> dict[Offset, int]:
+def _delayed(parsed: _Parsed, columns: Columns) -> dict[Offset, int]:
     """Return the records with a time before which nobody may get them, and these times."""
     if DELIVER_AT.encode() not in parsed.data:
         return {}
     times = {}
-    for record in parsed.batch.records():
+    for record in columns.rows(Record):
         for name, value in record.headers:
             if name == DELIVER_AT and value is not None and value.isdigit() and len(value) < 19:
                 times[Offset(record.offset)] = int(value)

@@ -42,6 +42,7 @@ class ConsumeOptions(NamedTuple):
     pattern: str | None = None
     isolation: str = "read_committed"
     raw: bool = False
+    skip_unreadable: bool = False
 
     @property
     def reading(self) -> dict[str, Any]:
@@ -49,7 +50,7 @@ class ConsumeOptions(NamedTuple):
         from ottla.client.schemas.readable import Readable
 
         codecs = {} if self.raw else {"key": Readable(), "value": Readable()}
-        return {"rack": self.rack, "isolation": self.isolation, **codecs}
+        return {"rack": self.rack, "isolation": self.isolation, "skip_unreadable": self.skip_unreadable, **codecs}
 
 
 def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerRecord], bytes] | None" = None) -> None:

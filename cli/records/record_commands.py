@@ -160,6 +160,9 @@ def consume_command(
     raw: Annotated[
         bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")
     ] = False,
+    skip_unreadable: Annotated[
+        bool, typer.Option("--skip-unreadable", help="Warn of batches that cannot be decoded, and read on.")
+    ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla consume`: print the records of topics."""
@@ -167,7 +170,7 @@ def consume_command(
 
     named = topics or []
     options = ConsumeOptions(named, limit, partitions or [], start, end, follow, shape, rack, group, pattern)
-    consume(servers, options._replace(isolation=isolation.value, raw=raw))
+    consume(servers, options._replace(isolation=isolation.value, raw=raw, skip_unreadable=skip_unreadable))
 
 
 def bench_app() -> typer.Typer:

@@ -42,6 +42,7 @@ class Fetcher:
     def __init__(self, cluster: Cluster, options: ConsumerOptions) -> None:
         self._cluster = cluster
         self._options = options
+        self.skips_unreadable = options.skip_unreadable
         self.partitions: dict[TopicPartition, Partition] = {}
         self.growing: dict[str, TopicId] = {}
         self.read_ahead = ReadAhead()

@@ -46,6 +46,8 @@ class ConsumerOptions:
     * ``rack``: this consumer's rack. It reads from an in-sync follower there instead of the leader (KIP-392).
     * ``isolation``: "read_committed" returns no records of open or aborted transactions, and waits at the first record
       of an open one. "read_uncommitted" returns all records at once.
+    * ``skip_unreadable``: log, count and skip a batch whose CRC is right but whose records cannot be decoded, instead
+      of raising CorruptBatchError. A faulty producer has written it so.
     """
 
     auto_offset_reset: str = "error"
@@ -57,6 +59,7 @@ class ConsumerOptions:
     check_crc: bool = True
     rack: str = ""
     isolation: str = "read_committed"
+    skip_unreadable: bool = False
 
     @property
     def committed(self) -> bool:
@@ -74,6 +77,7 @@ class ConsumerOptions:
         for name in ("max_wait_ms", "fetch_bytes", "partition_bytes", "prefetch_bytes"):
             check_whole(name, getattr(self, name))
         check_flag("check_crc", self.check_crc)
+        check_flag("skip_unreadable", self.skip_unreadable)
         if self.isolation not in ("read_committed", "read_uncommitted"):
             raise ConfigError(f"isolation is {self.isolation!r}.", hint='Give "read_committed" or "read_uncommitted".')
         for name in ("max_wait_ms", "fetch_bytes", "partition_bytes"):

@@ -1,10 +1,12 @@
 """Decodes fetched batches into the records that the user sees, each partition in order."""
 
+import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Literal, NamedTuple
 
+from ottla.log.batch.records import RecordBatch
 from ottla.log.environment.clock import Clock
 from ottla.log.errors import CorruptBatch
 
@@ -14,6 +16,8 @@ from ..serializers import AnyCodec, ClusterCodec, UndecodableRecord
 from .batch_iterator import Handout
 from .fetcher import Fetcher
 from .options import Fetched
+
+log = logging.getLogger("ottla.client")
 
 OnError = Literal["raise", "skip"] | Callable[[UndecodableRecord], None]
 """The treatment of undecodable records: raise the error, skip the record, or pass the error to a function and skip."""
@@ -75,6 +79,7 @@ class Reader:
         self._is_bare = self._plain  # the records of the current batch need no decoding
         self._opened: Handout | None = None
         self._read_before = 0  # from earlier batches
+        self.unreadable_records = 0  # of the batches that were skipped because of ``skip_unreadable``
 
     @property
     def records_read(self) -> int:
@@ -223,7 +228,12 @@ class Reader:
         try:
             columns = batch.columns()
         except CorruptBatch as error:
-            failure = corrupt(partition.topic, partition.number, batch.base_offset, error)
+            failure = corrupt(partition.topic, partition.number, batch.base_offset, error, batch.next_offset)
+            if self._fetcher.skips_unreadable and _has_right_crc(batch):
+                log.warning("Skipping %d records. %s", batch.record_count, failure.args[0])
+                self.unreadable_records += batch.record_count
+                partition.moved_to(batch.next_offset)
+                return
             self._fetcher.fail(partition, failure)
             raise failure from error
         handout = Handout(partition, columns, batch.next_offset)
@@ -269,8 +279,21 @@ def _bad_interceptor(interceptor: OnConsume, record: ConsumerRecord[Any, Any], m
     )
 
 
-def corrupt(topic: str, partition: int, offset: int, why: object) -> CorruptBatchError:
-    """Build the error for an undecodable batch, with its position, so that the user can seek past it."""
+def _has_right_crc(batch: RecordBatch) -> bool:
+    """Return whether the batch is as its producer sent it. Otherwise its header does not show where it ends."""
+    try:
+        batch.verify_crc()
+    except CorruptBatch:
+        return False
+    return True
+
+
+def corrupt(topic: str, partition: int, offset: int, why: object, next_offset: int | None = None) -> CorruptBatchError:
+    """Build the error for a batch whose records cannot be decoded, with the ways past it."""
+    after = "NEXT" if next_offset is None else next_offset
     return CorruptBatchError(
-        f"{topic}-{partition}: the batch at offset {offset} cannot be read: {why}.", hint="Seek past it to go on."
+        f"{topic}-{partition}: the batch at offset {offset} cannot be read: {why}.",
+        hint=f"To go on without it, seek to offset {after}, or skip such batches: skip_unreadable=True in "
+        "the SDK and over HTTP, ottla consume --skip-unreadable. To move a group: "
+        f"ottla group seek GROUP --to {topic}:{partition}:{after}",
     )

@@ -44,18 +44,20 @@ class SearchQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     more: str = ""
     limit: int = 50
     cut: int = 4096
+    skip_unreadable: bool = False
 
 
 class Found(msgspec.Struct):
     """Records as in a list of records. ``back_to`` is the time of the oldest record that was read.
 
-    ``more`` continues the search. It is null at the beginning of the topic.
+    ``more`` continues the search. It is null at the beginning of the topic. ``unreadable`` counts skipped records.
     """
 
     records: list[dict[str, Any]]
     searched: int
     back_to: int | None
     more: str | None
+    unreadable: int = 0
 
 
 async def search(door: RestDoor, query: SearchQuery, *, topic: str) -> Found:
@@ -64,7 +66,8 @@ async def search(door: RestDoor, query: SearchQuery, *, topic: str) -> Found:
         raise ValueError(f"limit={query.limit}, cut={query.cut}: use 1 to {FOUND_MAX}, and at least 1")
     terms = read_terms(query.find)
     partitions = None if query.partition is None else [query.partition]
-    async with (await door.client()).consumer(topic, partitions=partitions, start="latest", **READING) as consumer:
+    reading = READING | {"skip_unreadable": query.skip_unreadable}
+    async with (await door.client()).consumer(topic, partitions=partitions, start="latest", **reading) as consumer:
         if len(consumer.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
         run = _Search(consumer, terms, query.cut)
@@ -75,9 +78,10 @@ async def search(door: RestDoor, query: SearchQuery, *, topic: str) -> Found:
         until_s = clock() + TIME_S
         while run.is_open and len(run.found) < query.limit and clock() < until_s:
             await run.look_further_back()
+        unreadable = consumer.metrics().unreadable_records
     run.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
     more = ",".join(f"{number}:{end}" for number, end in run.ends.items()) if run.is_open else None
-    return Found([show_record(record, "STRING") for record in run.found], run.searched, run.back_to, more)
+    return Found([show_record(record, "STRING") for record in run.found], run.searched, run.back_to, more, unreadable)
 
 
 def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
