@@ -167,9 +167,10 @@ class Confluent:
 
     name = "confluent"
 
-    def __init__(self, servers: str, batch_bytes: int = BATCH_BYTES) -> None:
+    def __init__(self, servers: str, batch_bytes: int = BATCH_BYTES, compression: str = "none") -> None:
         self._servers = servers
         self._batch_bytes = batch_bytes
+        self._compression = compression
 
     async def produce(self, topic: str, value: bytes, count: int) -> Speed:
         return await asyncio.to_thread(self._produce, topic, value, count)
@@ -184,6 +185,7 @@ class Confluent:
                 "enable.idempotence": True,
                 "linger.ms": LINGER_MS,
                 "batch.size": self._batch_bytes,
+                "compression.type": self._compression,
                 "queue.buffering.max.messages": 1_000_000,
             }
         )

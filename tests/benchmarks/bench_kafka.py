@@ -1,6 +1,7 @@
 """confluent-kafka at full speed against Ottla and, in turns, Apache Kafka and NATS JetStream R3.
 
     python -m tests.benchmarks.bench_kafka [--rounds 5] [--count 200000] [--size 1000] [--warm 1500000] [--jars DIR]
+        [--beside OTTLA] [--beside-set NAME=VALUE] [--compression lz4]
 
 6 partitions, 3 replicas, acks=all, idempotent, a callback for each record; then consumed from the beginning. Before the
 first round all servers get ``--warm`` records, since a JVM becomes fast by working. Broker CPU is what the servers'
@@ -8,6 +9,9 @@ processes used, per million records. ``--jars`` names Apache Kafka's (``python -
 without, it is left out. NATS is sent prebuilt bytes. librdkafka's mock of a cluster, which neither stores nor
 replicates, shows how fast the client itself can be. Before each turn, the data of the turns before is written to disk.
 Otherwise one side would work while the system writes back for another. Nothing is asserted.
+
+``--beside`` names the `ottla` program of another installation, whose cluster takes turns with this one.
+``--beside-set`` gives that cluster a setting, or else a second cluster of this installation.
 """
 
 import argparse
@@ -43,9 +47,11 @@ class Kafka:
         return sum(cpu_seconds_of(node._process.pid) for node in self.brokers.nodes if node._process is not None)
 
 
-async def measure(figures: Figures, name: str, servers: Any, addresses: str, topic: str, count: int, size: int) -> None:
+async def measure(
+    figures: Figures, name: str, servers: Any, client: Confluent, topic: str, count: int, size: int
+) -> None:
     await asyncio.to_thread(os.sync)
-    client, cpu = Confluent(addresses, BATCH_BYTES), servers.cpu_seconds()
+    cpu = servers.cpu_seconds()
     produced = await client.produce(topic, b"x" * size, count)
     between = servers.cpu_seconds()
     consumed = await client.consume_batches(topic, count)
@@ -58,7 +64,9 @@ async def measure(figures: Figures, name: str, servers: Any, addresses: str, top
 async def run(options: argparse.Namespace, directory: Path) -> None:
     figures = Figures()
     async with AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(Cluster(directory / "ottla", kafka=True))
+        clusters = {"ottla": await stack.enter_async_context(Cluster(directory / "ottla", kafka=True))}
+        if options.beside or options.beside_set:
+            clusters["beside"] = await stack.enter_async_context(other_cluster(options, directory / "beside"))
         kafka = Kafka(directory / "kafka", Path(options.jars)) if options.jars else None
         if kafka is not None:
             stack.push_async_exit(kafka.brokers.__aexit__)
@@ -69,12 +77,15 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
         for number in range(options.rounds + 1):
             counted, topic = figures if number else Figures(), f"bench-{number}"
             count, size = options.count if number else options.warm, options.size
-            async with connect(cluster.servers) as sdk:
-                await sdk.admin.create_topic(topic, partitions=PARTITIONS, replication=3)
-            await measure(counted, "ottla", OttlaServers(cluster), cluster.kafka_servers, topic, count, size)
-            await remove_topic(cluster, topic)
+            for name, cluster in sorted(clusters.items(), reverse=bool(number % 2)):
+                async with connect(cluster.servers) as sdk:
+                    await sdk.admin.create_topic(topic, partitions=PARTITIONS, replication=3)
+                confluent = Confluent(cluster.kafka_servers, BATCH_BYTES, options.compression)
+                await measure(counted, name, OttlaServers(cluster), confluent, topic, count, size)
+                await remove_topic(cluster, topic)
             if kafka is not None:
-                await measure(counted, "kafka", kafka, kafka.brokers.kafka_servers, topic, count, size)
+                confluent = Confluent(kafka.brokers.kafka_servers, BATCH_BYTES, options.compression)
+                await measure(counted, "kafka", kafka, confluent, topic, count, size)
             await asyncio.to_thread(os.sync)
             counted.add("mock produce", (await mock.produce(topic, b"x" * size, options.count)).per_second)
             if nats is not None and client is not None:
@@ -83,6 +94,17 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
                 await client.purge()
             print(f"round {number} of {options.rounds}", flush=True)
     report(figures, kafka is not None, nats is not None)
+    for what in ("produce", "consume") if "beside" in clusters else ():
+        rate, cpu = (figures.ratio(f"ottla {what}{kind}", f"beside {what}{kind}") for kind in ("", " CPU"))
+        print(f"{what}: {rate:.2f} x the rate of the cluster beside it, {cpu:.2f} x its broker CPU")
+
+
+def other_cluster(options: argparse.Namespace, directory: Path) -> Cluster:
+    directory.mkdir()
+    cluster = Cluster(directory, 3, *(("--set", options.beside_set) if options.beside_set else ()), kafka=True)
+    for node in cluster if options.beside else ():
+        node.command = (str(Path(options.beside).absolute()), "start")
+    return cluster
 
 
 def report(figures: Figures, with_kafka: bool, with_nats: bool) -> None:
@@ -112,6 +134,9 @@ async def main() -> None:
     parser.add_argument("--size", type=int, default=1_000, help="bytes of a record")
     parser.add_argument("--warm", type=int, default=1_500_000, help="records before the first round")
     parser.add_argument("--jars", default="")
+    parser.add_argument("--beside", default="")
+    parser.add_argument("--beside-set", default="")
+    parser.add_argument("--compression", default="none")
     options = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="ottla-bench-"))
     (directory / "ottla").mkdir()
