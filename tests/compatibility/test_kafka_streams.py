@@ -18,7 +18,6 @@ from tests.broker.kafka.node import Raw
 from tests.broker.kafka.streams_member import heartbeat, subtopology
 
 from .conftest import KAFKA, note
-from .oracle import version
 from .registry import CACHE, WORD_COUNT
 from .target import Target, running
 
@@ -45,11 +44,6 @@ TIMEOUT_S = 120.0
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     with running(tmp_path_factory.mktemp("streams"), KAFKA, settings=SESSIONS, of_kafka=LIMITS) as target:
         yield target
-
-
-def needs_streams_groups() -> None:
-    if KAFKA is not None and [int(part) for part in version(KAFKA).split(".")] < [4, 2]:
-        pytest.skip("Apache Kafka has streams groups from 4.2 on")
 
 
 class Program:
@@ -123,7 +117,6 @@ class Member:
 
 
 def test_the_answers_to_a_member_that_joins_are_those_of_apache_kafka(cluster: Target) -> None:
-    needs_streams_groups()
     two, three = cluster.topic(partitions=2), cluster.topic(partitions=3)
     left, right, store = (cluster.name(name) for name in ("left", "right", "store"))
     delayed = 5
@@ -194,7 +187,6 @@ def read_until(target: Target, topic: str, expected: Counter[str]) -> list[tuple
 
 
 def test_words_are_counted_once_though_the_coordinator_is_killed(cluster: Target, tmp_path: Path) -> None:
-    needs_streams_groups()
     source, sink = cluster.topic(partitions=PARTITIONS), cluster.topic(partitions=PARTITIONS)
     app = cluster.name("words")
     settings = {**cluster.java, "application_id": app, "group_protocol": "streams"}
@@ -222,8 +214,6 @@ def test_words_are_counted_once_though_the_coordinator_is_killed(cluster: Target
 def test_words_are_counted_though_a_program_is_killed(
     cluster: Target, tmp_path: Path, protocol: str, guarantee: str
 ) -> None:
-    if protocol == "streams":
-        needs_streams_groups()
     what = f"{streams_version()} (group.protocol={protocol}, {guarantee})"
     row = {"client": "Kafka Streams", "version": what, "case": "app", "params": {}}
     try:
