@@ -10,6 +10,7 @@ import pytest
 
 from .login import logged_out
 from .registry import EVERYTHING, Known, installed
+from .table import failed_with_kafka, name_of
 from .target import Target, running
 from .worker import Worker
 
@@ -24,16 +25,23 @@ KAFKA = Path(os.environ["OTTLA_COMPATIBILITY_KAFKA"]) if "OTTLA_COMPATIBILITY_KA
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave slow cases, and most cases of the other Python clients, to ``python -m tests.compatibility``."""
-    here = Path(__file__).parent
+    here, also_with_kafka = Path(__file__).parent, failed_with_kafka()
     for item in items:  # each client's cases in one process
         name = item.callspec.params.get("client") if hasattr(item, "callspec") else None
         if name and here in item.path.parents:
             item.add_marker(pytest.mark.xdist_group(name))
+            if KAFKA is None and name_of(_case_of(item)) in also_with_kafka:
+                item.add_marker(pytest.mark.xfail(reason="the client fails with Apache Kafka too", strict=False))
     if EVERYTHING:
         return
     left = [item for item in items if here in item.path.parents and _is_left_out(item)]
     items[:] = [item for item in items if item not in left]
     config.hook.pytest_deselected(items=left)
+
+
+def _case_of(item: Any) -> dict[str, Any]:
+    params = {name: str(value) for name, value in item.callspec.params.items()}
+    return {"client": params.pop("client"), "case": item.originalname, "params": params}
 
 
 def _is_left_out(item: pytest.Item) -> bool:
@@ -96,11 +104,10 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if client is None or not (report.when == "call" or report.outcome != "passed"):
         return
     worker = item.funcargs.get("client")  # type: ignore[attr-defined]
+    expected_failure = report.skipped and hasattr(report, "wasxfail")
     note(
-        client=client,
+        **_case_of(item),
         version=getattr(worker, "version", ""),
-        case=item.originalname,  # type: ignore[attr-defined]
-        params={k: str(v) for k, v in item.callspec.params.items() if k != "client"},  # type: ignore[attr-defined]
-        outcome=report.outcome,
+        outcome="failed" if expected_failure else report.outcome,
         why=str(report.longrepr)[-500:] if report.outcome != "passed" else "",
     )

@@ -1,18 +1,22 @@
-"""Installs the clients that are not Python into a directory outside the tree, with npm, Maven and pip.
+"""Installs clients and their old releases into a directory outside the tree, with npm, Maven, Go, pip and apt.
 
 A client that cannot be installed is reported, and its cases are left out.
 """
 
+import os
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from .registry import HERE, OLD_CONFLUENT
+from .registry import HERE, MIDDLE_CONFLUENT
 
-APPS = ("quixstreams", "faust-streaming", "aiokafka<0.15")
+APPS = "quixstreams\nfaust-streaming\naiokafka<0.15\n"
 """Faust imports a function that aiokafka 0.15 no longer has."""
+CONSTRAINTS = ("PIP_CONSTRAINT", "UV_CONSTRAINT")
+"""The project's constraints name today's releases, and would exclude the old ones."""
 
 
 def install(cache: Path, *, applications: bool) -> list[str]:
@@ -22,26 +26,31 @@ def install(cache: Path, *, applications: bool) -> list[str]:
         "kcat": _kcat,
         "kafkajs": _kafkajs,
         "java": _java,
+        "java-2023": partial(_java, base="java"),
         "streams": _java,
-        "go": _go,
-        "confluent-old": _old_confluent,
+        "go": partial(_go, modules="go.mod"),
+        "go-2023": partial(_go, modules="2023.mod"),
+        "confluent-old": partial(_python, requirements=f"confluent-kafka=={MIDDLE_CONFLUENT}\n"),
+        "python-2023": partial(_python, requirements=(HERE / "python-2023.txt").read_text()),
         "kafka": _jars,
     }
     if applications:
-        steps["apps"] = _apps
+        steps["apps"] = partial(_python, requirements=APPS)
     failed = []
     for name, step in steps.items():
         try:
             step(cache / name)
         except (OSError, subprocess.CalledProcessError) as error:
             print(f"{name} cannot be installed: {error}", file=sys.stderr)
+            shutil.rmtree(cache / name, ignore_errors=True)  # the cases must not run with an earlier build
             failed.append(name)
     return failed
 
 
 def _run(*command: str | Path, where: Path | None = None) -> None:
     print("$", *command, file=sys.stderr)
-    subprocess.run(command, cwd=where, check=True, stdout=sys.stderr)
+    environment = {name: value for name, value in os.environ.items() if name not in CONSTRAINTS}
+    subprocess.run(command, cwd=where, env=environment, check=True, stdout=sys.stderr)
 
 
 def _kcat(_: Path) -> None:
@@ -49,45 +58,46 @@ def _kcat(_: Path) -> None:
         _run("apt-get", "install", "-y", "kcat")
 
 
-def _is_new(source: Path, directory: Path) -> bool:
-    """Copy a list of dependencies beside the packages that it installed. Returns whether the old list was different."""
-    directory.mkdir(exist_ok=True)
-    copy = directory / source.name
-    if copy.exists() and copy.read_bytes() == source.read_bytes():
-        return False
-    shutil.copy(source, copy)
-    return True
+def _unless_installed(directory: Path, name: str, dependencies: str, *commands: tuple[str | Path, ...]) -> None:
+    """Run the commands in a new directory with this list of dependencies, unless they have completed for that list."""
+    stamp = directory / "installed"
+    if stamp.exists() and stamp.read_text() == dependencies:
+        return
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
+    (directory / name).write_text(dependencies)
+    for command in commands:
+        _run(*command, where=directory)
+    stamp.write_text(dependencies)
 
 
 def _kafkajs(directory: Path) -> None:
-    if _is_new(HERE / "kafkajs" / "package.json", directory) or not (directory / "node_modules").exists():
-        _run("npm", "install", "--no-fund", "--no-audit", where=directory)
+    packages = (HERE / "kafkajs" / "package.json").read_text()
+    _unless_installed(directory, "package.json", packages, ("npm", "install", "--no-fund", "--no-audit"))
 
 
 def _jars(directory: Path) -> None:
-    if _is_new(HERE / directory.name / "pom.xml", directory) or not (directory / "jars").exists():
-        shutil.rmtree(directory / "jars", ignore_errors=True)
-        _run("mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=jars", where=directory)
+    pom = (HERE / directory.name / "pom.xml").read_text()
+    _unless_installed(
+        directory, "pom.xml", pom, ("mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=jars")
+    )
 
 
-def _java(directory: Path) -> None:
+def _java(directory: Path, base: str | None = None) -> None:
+    """Compile a program. Its source files take the place of those of the same name in the directory ``base``."""
     _jars(directory)
-    sources = (HERE / directory.name).glob("*.java")
-    _run("javac", "-d", directory / "classes", "-cp", f"{directory / 'jars'}/*", *sources)
+    sources = {path.name: path for name in (base, directory.name) if name for path in (HERE / name).glob("*.java")}
+    _run("javac", "-d", directory / "classes", "-cp", f"{directory / 'jars'}/*", *sources.values())
 
 
-def _go(directory: Path) -> None:
-    _run("go", "build", "-o", f"{directory}/", "./franz", "./sarama", where=HERE / "go")
+def _go(directory: Path, modules: str) -> None:
+    """Build the workers with the releases that a module file names."""
+    workers = ("./franz", "./sarama", "./kafka-go")
+    _run("go", "build", f"-modfile={modules}", "-o", f"{directory}/", *workers, where=HERE / "go")
 
 
-def _old_confluent(directory: Path) -> None:
-    if not (directory / "bin" / "python").exists():
-        _run(sys.executable, "-m", "venv", directory)
-        _run(directory / "bin" / "python", "-m", "pip", "install", "-q", f"confluent-kafka=={OLD_CONFLUENT}")
-
-
-def _apps(directory: Path) -> None:
-    """Install the applications into an environment of their own, because they need certain versions of the clients."""
-    if not (directory / "bin" / "faust").exists():
-        _run(sys.executable, "-m", "venv", directory)
-        _run(directory / "bin" / "python", "-m", "pip", "install", "-q", *APPS)
+def _python(directory: Path, requirements: str) -> None:
+    """Install packages into an environment of their own, because they are or need other releases of the clients."""
+    create = (sys.executable, "-m", "venv", directory)
+    fill = (directory / "bin" / "python", "-m", "pip", "install", "-q", "-r", "requirements.txt")
+    _unless_installed(directory, "requirements.txt", requirements, create, fill)

@@ -16,7 +16,8 @@ CACHE = Path(os.environ["OTTLA_COMPATIBILITY_CLIENTS"]) if "OTTLA_COMPATIBILITY_
 EVERYTHING = CACHE is not None
 """True if that command runs the tests, with all clients and the slow cases."""
 
-OLD_CONFLUENT = "2.8.0"
+MIDDLE_CONFLUENT = "2.8.0"
+"""A release with a librdkafka before 2.11, which derives its features from the broker's ApiVersions."""
 
 
 class Known(NamedTuple):
@@ -31,6 +32,11 @@ def _python(name: str, module: str, script: str) -> Known:
     return Known(name, (sys.executable, str(HERE / script)) if found else None)
 
 
+def _old_python(name: str, script: str, environment: str = "python-2023") -> Known:
+    python = None if CACHE is None else CACHE / environment / "bin" / "python"
+    return Known(name, (str(python), str(HERE / script)) if python is not None and python.exists() else None)
+
+
 def _kcat() -> Known:
     there = CACHE is not None and shutil.which("kcat") is not None
     return Known("kcat", (sys.executable, str(HERE / "kcat.py")) if there else None)
@@ -42,38 +48,41 @@ def _kafkajs() -> Known:
 
 
 def _go(name: str, program: str) -> Known:
-    path = None if CACHE is None else CACHE / "go" / program
+    path = None if CACHE is None else CACHE / program
     return Known(name, (str(path),) if path is not None and path.exists() else None)
 
 
-def _old_confluent() -> Known:
-    """Return a release with a librdkafka before 2.11, which asks brokers for their abilities."""
-    python = None if CACHE is None else CACHE / "confluent-old" / "bin" / "python"
-    there = python is not None and python.exists()
-    return Known(f"confluent-kafka {OLD_CONFLUENT}", (str(python), str(HERE / "confluent.py")) if there else None)
-
-
-def _java(directory: str = "java", program: str = "Worker") -> Known:
+def _java(name: str, directory: str, program: str = "Worker") -> Known:
     if CACHE is None or shutil.which("java") is None:
-        return Known("java", None)
+        return Known(name, None)
     home = CACHE / directory
     if not (home / "classes" / f"{program}.class").exists():
-        return Known("java", None)
+        return Known(name, None)
     where = f"{home / 'classes'}{os.pathsep}{home / 'jars'}/*"
     quiet = "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
-    return Known("java", ("java", "-Xmx256m", "-XX:TieredStopAtLevel=1", quiet, "-cp", where, program))
+    return Known(name, ("java", "-Xmx256m", "-XX:TieredStopAtLevel=1", quiet, "-cp", where, program))
 
 
+# A name with a version is an old release: that of December 2023, except for MIDDLE_CONFLUENT. kafkajs and kcat have had
+# no release since then.
 CLIENTS = (
-    _java(),
+    _java("java", "java"),
+    _java("java 3.6.1", "java-2023"),
     _python("confluent-kafka", "confluent_kafka", "confluent.py"),
-    _old_confluent(),
+    _old_python(f"confluent-kafka {MIDDLE_CONFLUENT}", "confluent.py", "confluent-old"),
+    _old_python("confluent-kafka 2.3.0", "confluent.py"),
     _python("aiokafka", "aiokafka", "aiokafka_client.py"),
+    _old_python("aiokafka 0.10.0", "aiokafka_client.py"),
     _python("kafka-python", "kafka", "kafka_python.py"),
+    _old_python("kafka-python 2.0.2", "kafka_python.py"),
     _kafkajs(),
     _kcat(),
-    _go("franz-go", "franz"),
-    _go("sarama", "sarama"),
+    _go("franz-go", "go/franz"),
+    _go("franz-go 1.15.4", "go-2023/franz"),
+    _go("sarama", "go/sarama"),
+    _go("sarama 1.42.1", "go-2023/sarama"),
+    _go("kafka-go", "go/kafka-go"),
+    _go("kafka-go 0.4.47", "go-2023/kafka-go"),
 )
 
 
@@ -90,7 +99,7 @@ APPS = _apps()
 """The Python that has Quix Streams and Faust with their own dependencies, or None."""
 
 
-WORD_COUNT = _java("streams", "WordCount").command
+WORD_COUNT = _java("Kafka Streams", "streams", "WordCount").command
 """Starts the word count with Kafka Streams. None if it is not installed."""
 
 

@@ -5,13 +5,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from .registry import CLIENTS
+
 Row = dict[str, Any]
 ORACLE = Path(__file__).with_name("oracle.json")
 """The outcomes of the last run against Apache Kafka."""
+SUITES = Path(__file__).with_name("suites.md")
+"""The section about the clients' own test suites. They are run outside this repository."""
+UNCHANGED = ("kafkajs", "kcat")
+"""Clients without a release since December 2023."""
 
 FEATURES: Mapping[str, Mapping[str, str]] = {
     "Records": {
         "test_produce_and_consume_with_every_codec": "Produce and consume with every codec",
+        "test_low_level_interfaces_write_and_read": "Write and read with `Conn` and `Client`",
+        "test_a_compacted_log_of_several_segments_is_read": "Read a compacted log of several segments",
         "test_a_consumer_in_a_followers_rack_reads_everything": "Read from a replica in the same rack",
         "test_what_the_sdk_writes_the_client_reads": "Read what Ottla's SDK wrote, every codec",
         "test_what_the_client_writes_the_sdk_reads": "Write what Ottla's SDK reads, every codec",
@@ -29,6 +37,7 @@ FEATURES: Mapping[str, Mapping[str, str]] = {
         "test_a_group_reads_commits_and_goes_on_where_it_was": "Commit, restart, continue",
         "test_a_consumer_that_assigns_its_partitions_commits": "Commit without group membership",
         "test_members_share_and_take_over": "Share and take over partitions",
+        "test_a_group_is_reset_by_a_negative_commit": "`resetOffsets`, which commits -1 or -2",
         "test_a_group_commits_by_itself": "Automatic commits",
         "test_members_that_commit_by_themselves_share": "Share partitions, automatic commits",
         "test_a_static_member_finds_its_place_again": "Static members",
@@ -63,6 +72,7 @@ HEAD = """# Kafka clients that were tested
 [Kafka clients](kafka.md) has what Ottla supports.
 
 The clients named above a list pass its cases, unless a case says otherwise. Other clients have no such function.
+A name without a version means all releases in this table.
 """
 
 NOTES = """## kafkajs after a broker dies
@@ -85,46 +95,70 @@ def read_rows(results: Path) -> list[Row]:
     return [json.loads(line) for line in results.read_text().splitlines()]
 
 
+def name_of(row: Row) -> str:
+    """Return the name of a case with its client and parameters."""
+    return " ".join([row["case"], row.get("client") or row["reader"], *row.get("params", {}).values()])
+
+
 def tally(rows: Iterable[Row]) -> dict[str, Any]:
     """Return how many cases passed, and the names of those that failed."""
     tried = [row for row in rows if row["outcome"] != "skipped"]
     failed = [row for row in tried if row["outcome"] == "failed"]
-    return {
-        "passed": len(tried) - len(failed),
-        "failed": sorted({f"{row['case']} {row.get('client') or row['reader']}" for row in failed}),
-    }
+    return {"passed": len(tried) - len(failed), "failed": sorted(set(map(name_of, failed)))}
 
 
 def document(rows: list[Row]) -> str:
     cases = [row for row in rows if row["case"] not in ("cross", "app")]
-    versions = {row["client"]: row["version"] for row in cases if row["version"]}
+    found = {row["client"]: row["version"] for row in cases if row["version"]}
+    versions = {client.name: found[client.name] for client in CLIENTS if client.name in found}
     parts = [HEAD, _clients(versions), _oracle()]
     for title, features in FEATURES.items():
         lines = [line for case, feature in features.items() for line in _lines(cases, case, feature, list(versions))]
-        parts.append(f"## {title}\n\n{_section(list(versions), lines)}")
+        parts.append(f"## {title}\n\n{_section(versions, lines)}")
     parts.append(_cross([row for row in rows if row["case"] == "cross"], versions))
     parts.append(_apps([row for row in rows if row["case"] == "app"]))
-    parts.append(NOTES)
+    parts += [NOTES, SUITES.read_text()]
     return "\n".join(part for part in parts if part)
 
 
-def _section(clients: Sequence[str], lines: list[list[str]]) -> str:
+def _section(versions: Mapping[str, str], lines: list[list[str]]) -> str:
     """Return a list of cases for each set of clients that offer them, the largest set first."""
     lists: dict[tuple[str, ...], list[str]] = {}
     for feature, *cells in lines:
-        offering = {client: cell for client, cell in zip(clients, cells, strict=True) if cell != "-"}
-        notes = [f" ({client}: {cell})" for client, cell in offering.items() if cell != "yes"]
+        offering = {client: cell for client, cell in zip(versions, cells, strict=True) if cell != "-"}
+        notes = [
+            f" ({_listed([client for client in offering if offering[client] == outcome], versions)}: {outcome})"
+            for outcome in dict.fromkeys(offering.values())
+            if outcome != "yes"
+        ]
         lists.setdefault(tuple(offering), []).append(f"- {feature}{''.join(notes)}\n")
     ordered = sorted(lists.items(), key=lambda each: -len(each[0]))
-    return "\n".join(f"{_named_clients(offering, clients)}:\n\n{''.join(cases)}" for offering, cases in ordered)
+    return "\n".join(f"{_named_clients(offering, versions)}:\n\n{''.join(cases)}" for offering, cases in ordered)
 
 
-def _named_clients(some: Sequence[str], clients: Sequence[str]) -> str:
+def _named_clients(some: Sequence[str], versions: Mapping[str, str]) -> str:
     """Return the names of some clients, or the exceptions if that is shorter."""
-    others = [client for client in clients if client not in some]
+    others = [client for client in versions if client not in some]
     if not (some and others):
         return "All clients" if some else "No client"
-    return f"All but {', '.join(others)}" if len(others) < len(some) else f"Only {', '.join(some)}"
+    return min(f"Only {_listed(some, versions)}", f"All but {_listed(others, versions)}", key=len)
+
+
+def _releases(clients: Iterable[str]) -> dict[str, list[str]]:
+    """Group the names of releases, such as "java" and "java 3.6.1", by their library."""
+    libraries: dict[str, list[str]] = {}
+    for client in clients:
+        libraries.setdefault(client.split()[0], []).append(client)
+    return libraries
+
+
+def _listed(some: Iterable[str], versions: Mapping[str, str]) -> str:
+    """Name a library once if all its releases are meant, and else with the versions of those that are."""
+    every = _releases(versions)
+    return ", ".join(
+        library if meant == every[library] else f"{library} {' and '.join(versions[each].split()[0] for each in meant)}"
+        for library, meant in _releases(some).items()
+    )
 
 
 def _lines(rows: Iterable[Row], case: str, feature: str, clients: Sequence[str]) -> list[list[str]]:
@@ -142,9 +176,10 @@ def _lines(rows: Iterable[Row], case: str, feature: str, clients: Sequence[str])
 
 def cell(rows: Iterable[Row], case: str, client: str) -> str:
     """Return the outcome of one case with one client."""
-    outcomes = {row["outcome"] for row in rows if (row["case"], row["client"]) == (case, client)}
-    if "failed" in outcomes:
-        return "fails, as with Apache Kafka" if f"{case} {client}" in _failed_with_kafka() else "**fails**"
+    found = [row for row in rows if (row["case"], row["client"]) == (case, client)]
+    outcomes = {row["outcome"] for row in found}
+    if failed := {name_of(row) for row in found if row["outcome"] == "failed"}:
+        return "fails, as with Apache Kafka" if failed <= failed_with_kafka() else "**fails**"
     if "passed" in outcomes:
         return "yes"
     return "-" if outcomes else "not tested"
@@ -166,22 +201,26 @@ def _table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
 
 
 def _clients(versions: Mapping[str, str]) -> str:
-    return _table(["client", "version"], [[name, version] for name, version in versions.items()])
+    lines = []
+    for library, (newest, *older) in _releases(versions).items():
+        old = "the same" if library in UNCHANGED else versions[older.pop()] if older else "not tested"
+        lines.append([library, versions[newest], old, ", ".join(versions[each] for each in older)])
+    return _table(["client", "current release", "release of December 2023", "also"], lines)
 
 
-def _failed_with_kafka() -> list[str]:
-    return list(json.loads(ORACLE.read_text())["failed"]) if ORACLE.exists() else []
+def failed_with_kafka() -> set[str]:
+    return set(json.loads(ORACLE.read_text())["failed"]) if ORACLE.exists() else set()
 
 
 def _oracle() -> str:
-    """Return the sentence which says that the cases also pass with Apache Kafka."""
+    """Return the sentence about the run against Apache Kafka. ``only`` describes a run that left cases out."""
     if not ORACLE.exists():
         return ""
     known = json.loads(ORACLE.read_text())
     return (
         f"To prove the cases themselves, they were also run against Apache Kafka {known['version']} "
-        f"(`--target kafka`):\n{known['passed']} passed, {len(known['failed'])} failed.\n"
-    )
+        f"(`--target kafka`):\n{known['passed']} passed, {len(known['failed'])} failed. {known.get('only', '')}"
+    ).strip() + "\n"
 
 
 def _cross(rows: list[Row], clients: Mapping[str, str]) -> str:

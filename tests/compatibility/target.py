@@ -221,7 +221,7 @@ def running(
     Kafka clients, which is impossible with Apache Kafka. Each node gets the ``settings``, and Apache Kafka also
     ``of_kafka``.
     """
-    more = dict(settings or {})
+    more = {"log.cleaner.backoff.ms": 500, **(settings or {})}
     if forgetful:
         more["producer.id.expiration.ms"] = SOON_FORGOTTEN_MS
     loop = asyncio.new_event_loop()

@@ -44,8 +44,8 @@ def test_producing_goes_on_when_the_leader_dies(
     client: Worker, target: Target, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     topic = target.topic(partitions=1)
+    client.produce(topic, [Sent(b"first", partition=0)], idempotent=True)
     other = start(client.name, target, tmp_path_factory.mktemp(f"{client.name}-other"))
-    client.produce(topic, [Sent(b"first", partition=0)])
     leader = target.leader(topic)
     killer = threading.Thread(target=target.kill, args=(leader,))
     acknowledged: list[bytes] = [b"first"]
@@ -61,8 +61,9 @@ def test_producing_goes_on_when_the_leader_dies(
         found = [record.value for record in other.consume(topic, len(acknowledged))]
         assert found == acknowledged
     finally:
-        killer.join()
-        target.bring_back(leader)
+        if killer.ident is not None:
+            killer.join()
+            target.bring_back(leader)
         other.close()
 
 

@@ -140,6 +140,22 @@ def test_a_group_is_listed_described_and_deleted(client: Worker, target: Target)
 
 @pytest.mark.slow
 @not_offered_is_a_skip
+def test_a_group_is_reset_by_a_negative_commit(client: Worker, target: Target) -> None:
+    """kafkajs's ``resetOffsets`` commits -1 for the latest offset and -2 for the earliest."""
+    topic, group = target.topic(partitions=2), target.name("g")
+    values = fill(client, topic, 20, 2)
+    assert client.admin("reset_offsets", group=group, topic=topic, earliest=False) == {"0": -1, "1": -1}
+    for member in ("a", "b"):
+        client.do("join", member=member, group=group, topics=[topic])
+        assert sorted(r.value or b"" for r in client.poll(member, 20)) == sorted(values)
+        client.do("commit", member=member)
+        client.do("leave", member=member)
+        assert client.admin("offsets", group=group, topic=topic) == {"0": 10, "1": 10}
+        assert client.admin("reset_offsets", group=group, topic=topic, earliest=True) == {"0": -2, "1": -2}
+
+
+@pytest.mark.slow
+@not_offered_is_a_skip
 def test_a_group_commits_by_itself(client: Worker, target: Target) -> None:
     topic, group = target.topic(partitions=3), target.name("g")
     values = fill(client, topic, 300, 3)

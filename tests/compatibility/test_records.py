@@ -1,6 +1,7 @@
 """Records written by any client and read by any other are the same, byte for byte."""
 
 import functools
+import itertools
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -57,6 +58,22 @@ def test_produce_and_consume_with_every_codec(client: Worker, target: Target, co
     for read, (_, written) in zip(found, expected, strict=True):
         assert client.sees(read, written)
     assert codec in codecs_of(target.servers, topic, partitions=2)
+
+
+@pytest.mark.slow
+@not_offered_is_a_skip
+def test_low_level_interfaces_write_and_read(client: Worker, target: Target) -> None:
+    """kafka-go's Conn writes a batch's last timestamp as its largest, and its Client fetches with session id -1."""
+    if not client.interfaces:
+        raise NotOffered("it has one interface")
+    for interface, codec in itertools.product(client.interfaces, ("none", "lz4")):
+        topic = target.topic(partitions=1)
+        client.produce(topic, [Sent(b"first", timestamp=1_700_000_000_000, partition=0)])  # waits for the leader
+        times = (1_700_000_002_000, 1_700_000_009_000, 1_700_000_001_000)
+        records = [Sent(b"%d" % time, b"key", (("name", b"value"),), time, 0) for time in times]
+        assert client.produce(topic, records, interface=interface, codec=codec) == [(0, 1), (0, 2), (0, 3)]
+        assert [record.content for record in client.consume(topic, 4, interface=interface)[1:]] == records
+        assert client.admin("offset_at", topic=topic, partition=0, timestamp=1_700_000_005_000) == 2
 
 
 @pytest.mark.every_client

@@ -75,16 +75,19 @@ class Worker:
             self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._log, cwd=self._directory
         )
         self._answers: Queue[bytes] = Queue()
-        threading.Thread(target=self._read, args=(self._process, self._answers), daemon=True).start()
+        self._reader = threading.Thread(target=self._read, args=(self._process, self._answers), daemon=True)
+        self._reader.start()
         hello = self._ask("hello", servers=self._servers, **self._login)["ok"]
         self.version = str(hello["version"])
         self.lacks = frozenset(hello.get("lacks", ()))
+        self.interfaces: tuple[str, ...] = tuple(hello.get("interfaces", ()))
 
     @staticmethod
     def _read(process: subprocess.Popen[bytes], answers: Queue[bytes]) -> None:
         assert process.stdout is not None
-        for line in process.stdout:
-            answers.put(line)
+        with process.stdout:
+            for line in process.stdout:
+                answers.put(line)
         answers.put(b"")
 
     def do(self, what: str, **fields: Any) -> Any:
@@ -94,6 +97,7 @@ class Worker:
         process.
         """
         if self._process.poll() is not None:
+            self._end()
             self._start()
         try:
             answer = self._ask(what, **fields)
@@ -119,6 +123,10 @@ class Worker:
         return json.loads(line)
 
     def close(self) -> None:
+        self._end()
+        self._log.close()
+
+    def _end(self) -> None:
         """End the process by closing its input, or else by its id."""
         assert self._process.stdin is not None
         self._process.stdin.close()
@@ -127,7 +135,7 @@ class Worker:
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
-        self._log.close()
+        self._reader.join(10)  # a child of a killed process may still hold the pipe
 
     # --- the client's abilities ---------------------------------------------------------------------------------------
 
@@ -143,6 +151,8 @@ class Worker:
         headers = written.headers
         if "zero byte in header" in self.lacks:
             headers = tuple((name, value.split(b"\0")[0]) for name, value in headers)
+        if "reading empty bytes" in self.lacks:
+            read, written = (each._replace(key=each.key or None, value=each.value or None) for each in (read, written))
         expected = (written.key, written.value, headers)
         return (read.key, read.value, read.headers) == expected and written.timestamp in (read.timestamp, None)
 

@@ -1,6 +1,7 @@
 """The worker for aiokafka."""
 
 import asyncio
+import inspect
 import ssl
 import sys
 import time
@@ -9,7 +10,7 @@ from typing import Any
 
 import aiokafka
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
-from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
+from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import BrokerResponseError, KafkaError, for_code
 
@@ -102,12 +103,14 @@ class Client:
         return self.run(self._consume(topic, count, timeout_s, isolation, rack))
 
     async def _consume(self, topic: str, count: int, timeout_s: float, isolation: str, rack: str) -> Any:
+        if rack and "client_rack" not in inspect.signature(AIOKafkaConsumer).parameters:
+            raise Unsupported("this release reads from leaders only")
         consumer = AIOKafkaConsumer(
             topic,
             **self.common,
             auto_offset_reset="earliest",
             isolation_level=isolation,
-            client_rack=rack,
+            **({"client_rack": rack} if rack else {}),
         )
         await consumer.start()
         try:
@@ -288,8 +291,10 @@ class Client:
         return {}
 
     def admin_trim(self, topic: str, partition: int, offset: int) -> Any:
-        where = TopicPartition(topic, partition)
-        return self.run(self.kafka.delete_records({where: RecordsToDelete(before_offset=offset)}))[where]
+        if not hasattr(self.kafka, "delete_records"):
+            raise Unsupported("no DeleteRecords in this release")
+        where, below = TopicPartition(topic, partition), aiokafka.admin.RecordsToDelete(before_offset=offset)
+        return self.run(self.kafka.delete_records({where: below}))[where]
 
     def admin_groups(self) -> Any:
         return [name for name, _ in self.run(self.kafka.list_consumer_groups())]

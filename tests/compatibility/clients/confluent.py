@@ -275,6 +275,8 @@ class Client:
         return {}
 
     def admin_trim(self, topic: str, partition: int, offset: int) -> Any:
+        if not hasattr(self.kafka, "delete_records"):
+            raise Unsupported("no DeleteRecords in this release")
         return self._one(self.kafka.delete_records([ck.TopicPartition(topic, partition, offset)])).low_watermark
 
     def admin_groups(self) -> Any:

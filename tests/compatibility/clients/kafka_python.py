@@ -2,13 +2,14 @@
 
 import sys
 import time
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
 import kafka
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
-from kafka.errors import BrokerResponseError, KafkaError
+from kafka.errors import BrokerResponseError, KafkaError, for_code
 
 sys.path.insert(0, str(Path(__file__).parent))
 from python_worker import Failed, Unsupported, decode, record, serve
@@ -21,9 +22,15 @@ def check(call: Any) -> Any:
     try:
         return call()
     except BrokerResponseError as error:
-        raise Failed(error.errno, type(error).__name__, str(error)) from error
+        code = None if error.errno == -1 else error.errno  # it reports all codes that it does not know as "unknown"
+        raise Failed(code, type(error).__name__, str(error)) from error
     except KafkaError as error:
         raise Failed(None, type(error).__name__, str(error)) from error
+
+
+def raise_for(code: int) -> None:
+    if code:
+        raise Failed(code, for_code(code).__name__, "")
 
 
 class Client:
@@ -85,15 +92,21 @@ class Client:
             **self.common,
             compression_type=None if codec == "none" else codec,
             acks="all" if acks == "all" else int(acks),
-            enable_idempotence=idempotent and acks == "all",
             linger_ms=linger_ms,
             max_request_size=20_000_000,
+            **self._idempotence(idempotent and acks == "all"),
         )
+
+    def _idempotence(self, enabled: bool) -> dict[str, Any]:
+        return {"enable_idempotence": enabled}
+
+    def _reading(self, isolation: str, rack: str) -> dict[str, Any]:
+        return {"isolation_level": isolation, "client_rack": rack}
 
     def consume(
         self, topic: str, count: int, timeout_s: float, isolation: str = "read_uncommitted", rack: str = ""
     ) -> Any:
-        consumer = KafkaConsumer(**self.common, enable_auto_commit=False, isolation_level=isolation, client_rack=rack)
+        consumer = KafkaConsumer(**self.common, enable_auto_commit=False, **self._reading(isolation, rack))
         try:
             where = [TopicPartition(topic, number) for number in consumer.partitions_for_topic(topic) or ()]
             consumer.assign(where)
@@ -223,8 +236,7 @@ class Client:
 
     def admin_describe_topic(self, topic: str) -> Any:
         [found] = check(lambda: self.kafka.describe_topics([topic]))
-        if found["error_code"]:
-            raise Failed(found["error_code"], "TopicError", "")
+        raise_for(found["error_code"])
         partitions = sorted(found["partitions"], key=lambda each: each["partition_index"])
         return {
             "partitions": [
@@ -277,4 +289,90 @@ class Client:
         return check(lambda: self.kafka.list_partition_offsets({where: timestamp}))[where].offset
 
 
-serve(Client())
+class Release2(Client):
+    """kafka-python 2.0: without idempotence, transactions and static members, and with other admin calls."""
+
+    transact = copy = admin_trim = None
+
+    def __init__(self) -> None:
+        self._threads = ThreadPoolExecutor(8)
+        self._polls: dict[KafkaConsumer, Future[list[Any]]] = {}
+
+    @property
+    def kafka(self) -> KafkaAdminClient:
+        """Return a new admin client. In this release a call fails if its broker has been restarted since the last."""
+        if self._admin is not None:
+            self._admin.close()
+        self._admin = KafkaAdminClient(**self.common)
+        return self._admin
+
+    def produce(self, idempotent: bool = False, **fields: Any) -> Any:
+        if idempotent:
+            raise Unsupported("no idempotent producer in this release")
+        return super().produce(idempotent=False, **fields)
+
+    def _idempotence(self, enabled: bool) -> dict[str, Any]:
+        return {"retries": 100, "max_in_flight_requests_per_connection": 1}  # it does not retry by default
+
+    def _reading(self, isolation: str, rack: str) -> dict[str, Any]:
+        if rack or isolation != "read_uncommitted":
+            raise Unsupported("no racks and no isolation levels in this release")
+        return {}
+
+    def join(self, instance: str | None = None, **fields: Any) -> Any:
+        if instance is not None:
+            raise Unsupported("no static members in this release")
+        return super().join(**fields)
+
+    def poll(self, member: str, count: int, timeout_s: float) -> Any:
+        """Poll in a thread. In this release a poll blocks during a rebalance, until the other members poll too."""
+        consumer = self.members[member]
+        if consumer not in self._polls:
+            self._polls[consumer] = self._threads.submit(self._read, consumer, count, timeout_s)
+        done, _ = wait([self._polls[consumer]], timeout_s + 2 * POLL_MS / 1000)
+        return self._polls.pop(consumer).result() if done else []
+
+    def assignment(self, member: str) -> Any:
+        return [] if self.members[member] in self._polls else super().assignment(member)
+
+    def admin_describe_topic(self, topic: str) -> Any:
+        [found] = check(lambda: self.kafka.describe_topics([topic]))
+        raise_for(found["error_code"])
+        partitions = sorted(found["partitions"], key=lambda each: each["partition"])
+        return {"partitions": [{name: p[name] for name in ("leader", "replicas", "isr")} for p in partitions]}
+
+    def admin_configs(self, topic: str) -> Any:
+        [response] = check(lambda: self.kafka.describe_configs([ConfigResource(ConfigResourceType.TOPIC, topic)]))
+        [(code, _, _, _, entries)] = response.resources
+        raise_for(code)
+        return {name: value for name, value, *_ in entries}
+
+    def admin_groups(self) -> Any:
+        return [name for name, _ in check(self.kafka.list_consumer_groups)]
+
+    def admin_describe_group(self, group: str) -> Any:
+        [found] = check(lambda: self.kafka.describe_consumer_groups([group]))
+        return {"state": found.state.lower(), "members": len(found.members)}
+
+    def admin_offsets(self, group: str, topic: str) -> Any:
+        found = check(lambda: self.kafka.list_consumer_group_offsets(group))
+        return {where.partition: each.offset for where, each in found.items() if where.topic == topic}
+
+    def admin_delete_group(self, group: str) -> Any:
+        [(_, error)] = check(lambda: self.kafka.delete_consumer_groups([group]))
+        raise_for(error.errno)
+        return {}
+
+    def admin_offset_at(self, topic: str, partition: int, timestamp: int) -> Any:
+        if timestamp == -3:
+            raise Unsupported("no look-up of the largest time")
+        where, consumer = TopicPartition(topic, partition), KafkaConsumer(**self.common)
+        try:
+            if timestamp < 0:
+                return (consumer.end_offsets if timestamp == -1 else consumer.beginning_offsets)([where])[where]
+            return consumer.offsets_for_times({where: timestamp})[where].offset
+        finally:
+            consumer.close()
+
+
+serve(Release2() if kafka.__version__.startswith("2.0.") else Client())

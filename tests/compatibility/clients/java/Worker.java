@@ -20,17 +20,14 @@ import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
-import org.apache.kafka.clients.admin.GroupListing;
 import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.ProducerState;
 import org.apache.kafka.clients.admin.RecordsToDelete;
-import org.apache.kafka.clients.consumer.CloseOptions;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
-import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
@@ -43,7 +40,6 @@ import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
-import org.apache.kafka.common.utils.AppInfoParser;
 
 /** Kafka's Java client as a worker: a line of JSON in, a line out (README.md). */
 public class Worker {
@@ -126,7 +122,9 @@ public class Worker {
         }
         transactions = new Transactions(common);
         admin = Admin.create(common);
-        return Map.of("client", "java", "version", AppInfoParser.getVersion());
+        Object version = admin.metrics().entrySet().stream().filter(each -> each.getKey().name().equals("version"))
+            .findFirst().orElseThrow().getValue().metricValue();
+        return Map.of("client", "java", "version", version);
     }
 
     // --- records ----------------------------------------------------------------------------------------------------
@@ -246,6 +244,9 @@ public class Worker {
     Object join(JsonNode asked) {
         Map<String, Object> settings = consumerSettings();
         String protocol = text(asked, "protocol", "classic");
+        if (!Release.PROTOCOLS.contains(protocol)) {
+            throw new Unsupported("no such protocol in this release");
+        }
         String assignor = text(asked, "assignor", protocol.equals("classic") ? "range" : "uniform");
         int sessionMs = asked.path("session_ms").asInt(10_000);
         settings.put("group.id", asked.get("group").asText());
@@ -266,7 +267,7 @@ public class Worker {
         KafkaConsumer<byte[], byte[]> consumer = new KafkaConsumer<>(settings);
         members.put(asked.get("member").asText(), consumer);
         if (pattern != null && protocol.equals("consumer")) {
-            consumer.subscribe(new SubscriptionPattern(pattern));
+            Release.subscribeOnBroker(consumer, pattern);
         } else if (pattern != null) {
             consumer.subscribe(java.util.regex.Pattern.compile(pattern));
         } else {
@@ -313,11 +314,7 @@ public class Worker {
     }
 
     Object leave(String member, boolean silent) {
-        CloseOptions how = CloseOptions.timeout(Duration.ofSeconds(WAIT_S));
-        if (silent) {
-            how = how.withGroupMembershipOperation(CloseOptions.GroupMembershipOperation.REMAIN_IN_GROUP);
-        }
-        members.remove(member).close(how);
+        Release.close(members.remove(member), silent);
         return Map.of();
     }
 
@@ -373,13 +370,12 @@ public class Worker {
                     .get(WAIT_S, TimeUnit.SECONDS).lowWatermark();
             }
             case "groups" -> {
-                return admin.listGroups().all().get(WAIT_S, TimeUnit.SECONDS).stream()
-                    .map(GroupListing::groupId).toList();
+                return Release.groups(admin);
             }
             case "describe_group" -> {
                 var found = admin.describeConsumerGroups(List.of(group)).all().get(WAIT_S, TimeUnit.SECONDS).get(group);
                 return Map.of(
-                    "state", found.groupState().toString().toLowerCase(), "members", found.members().size());
+                    "state", Release.state(found).toLowerCase(), "members", found.members().size());
             }
             case "offsets" -> {
                 return offsets(

@@ -313,6 +313,12 @@ const calls = {
     return { state: found.state.toLowerCase(), members: found.members.length };
   },
   offsets,
+  async reset_offsets({ group, topic, earliest }) {
+    const used = await admin();
+    await used.resetOffsets({ groupId: group, topic, earliest });
+    const [found] = await used.fetchOffsets({ groupId: group, topics: [topic] });
+    return Object.fromEntries(found.partitions.map(({ partition, offset }) => [partition, Number(offset)]));
+  },
   async delete_group({ group }) {
     await (await admin()).deleteGroups([group]);
     return {};

@@ -9,6 +9,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
+type findsMaxTimestamp interface {
+	ListMaxTimestampOffsets(context.Context, ...string) (kadm.ListedOffsets, error)
+}
+
 var administration = map[string]func(context.Context, worker.Asked) (any, error){
 	"create_topic": func(context context.Context, asked worker.Asked) (any, error) {
 		configs := map[string]*string{}
@@ -23,13 +27,16 @@ var administration = map[string]func(context.Context, worker.Asked) (any, error)
 		return found.Names(), err
 	},
 	"delete_topic": func(context context.Context, asked worker.Asked) (any, error) {
-		_, err := admin.DeleteTopic(context, asked.Topic)
+		found, err := admin.DeleteTopics(context, asked.Topic)
+		if err == nil {
+			err = found[asked.Topic].Err
+		}
 		return nil, err
 	},
 	"grow": func(context context.Context, asked worker.Asked) (any, error) {
 		found, err := admin.UpdatePartitions(context, int(asked.Partitions), asked.Topic)
 		if err == nil {
-			err = found.Error()
+			err = found[asked.Topic].Err
 		}
 		return nil, err
 	},
@@ -89,7 +96,10 @@ var administration = map[string]func(context.Context, worker.Asked) (any, error)
 	},
 	"offsets": func(_ context.Context, asked worker.Asked) (any, error) { return offsets(asked.Group, asked.Topic) },
 	"delete_group": func(context context.Context, asked worker.Asked) (any, error) {
-		_, err := admin.DeleteGroup(context, asked.Group)
+		found, err := admin.DeleteGroups(context, asked.Group)
+		if err == nil {
+			err = found[asked.Group].Err
+		}
 		return nil, err
 	},
 	"cluster": func(context context.Context, _ worker.Asked) (any, error) {
@@ -113,7 +123,11 @@ var administration = map[string]func(context.Context, worker.Asked) (any, error)
 		case -2:
 			found, err = admin.ListStartOffsets(context, asked.Topic)
 		case -3:
-			found, err = admin.ListMaxTimestampOffsets(context, asked.Topic)
+			recent, offered := any(admin).(findsMaxTimestamp)
+			if !offered {
+				return nil, worker.Unsupported("no look-up of the largest time in this release")
+			}
+			found, err = recent.ListMaxTimestampOffsets(context, asked.Topic)
 		default:
 			found, err = admin.ListOffsetsAfterMilli(context, asked.Timestamp, asked.Topic)
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"regexp"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -77,14 +76,7 @@ func hello(asked worker.Asked) (any, error) {
 		return nil, err
 	}
 	admin = kadm.NewClient(client)
-	version := ""
-	info, _ := debug.ReadBuildInfo()
-	for _, module := range info.Deps {
-		if module.Path == "github.com/twmb/franz-go" {
-			version = strings.TrimPrefix(module.Version, "v")
-		}
-	}
-	return map[string]any{"client": "franz-go", "version": version}, nil
+	return map[string]any{"client": "franz-go", "version": worker.Version("github.com/twmb/franz-go")}, nil
 }
 
 // --- records ---------------------------------------------------------------------------------------------------------

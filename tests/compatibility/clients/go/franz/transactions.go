@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"slices"
+	"strings"
+	"time"
 
 	"compatibility/worker"
 
@@ -13,6 +15,18 @@ var transactional = map[string]*kgo.Client{}
 
 func end(asked worker.Asked) kgo.TransactionEndTry {
 	return kgo.TransactionEndTry(asked.Commits)
+}
+
+// begin tries again where franz-go 1.15 leaves that to the program: InitProducerId has failed with a retriable error,
+// such as CONCURRENT_TRANSACTIONS. The client has only a text for that.
+func begin(until context.Context, attempt func() error) error {
+	for {
+		err := attempt()
+		if err == nil || until.Err() != nil || !strings.Contains(err.Error(), "unable to initialize a producer ID") {
+			return err
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 func transact(asked worker.Asked) (any, error) {
@@ -27,7 +41,7 @@ func transact(asked worker.Asked) (any, error) {
 		}
 		transactional[asked.Keep] = client
 	}
-	if err := client.BeginTransaction(); err != nil {
+	if err := begin(until, client.BeginTransaction); err != nil {
 		return nil, kafkas(err)
 	}
 	for _, value := range asked.Values {
@@ -57,7 +71,7 @@ func copyRecords(asked worker.Asked) (any, error) {
 	for len(records) < asked.Count && until.Err() == nil {
 		records = append(records, session.PollFetches(until).Records()...)
 	}
-	if err := session.Begin(); err != nil {
+	if err := begin(until, session.Begin); err != nil {
 		return nil, kafkas(err)
 	}
 	for _, record := range records {

@@ -42,7 +42,9 @@ func join(asked worker.Asked) (any, error) {
 	}
 	config.Consumer.Group.Session.Timeout = asked.Session()
 	config.Consumer.Group.Heartbeat.Interval = asked.Session() / 10
-	config.Consumer.Group.InstanceId = asked.Instance
+	if asked.Instance != "" {
+		since23(config).Consumer.Group.InstanceId = asked.Instance
+	}
 	if known {
 		config.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{strategy}
 	}

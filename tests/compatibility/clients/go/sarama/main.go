@@ -3,7 +3,6 @@ package main
 
 import (
 	"errors"
-	"runtime/debug"
 	"strings"
 	"time"
 
@@ -42,23 +41,24 @@ func newConfig() *sarama.Config {
 	return config
 }
 
+// since23 raises an old release's default version of the protocol, for static members and IncrementalAlterConfigs.
+func since23(config *sarama.Config) *sarama.Config {
+	if !config.Version.IsAtLeast(sarama.V2_3_0_0) {
+		config.Version = sarama.V2_3_0_0
+	}
+	return config
+}
+
 func hello(asked worker.Asked) (any, error) {
 	servers, login = strings.Split(asked.Servers, ","), asked.Login
 	var err error
 	if client, err = sarama.NewClient(servers, newConfig()); err != nil {
 		return nil, err
 	}
-	if admin, err = sarama.NewClusterAdmin(servers, newConfig()); err != nil {
+	if admin, err = sarama.NewClusterAdmin(servers, since23(newConfig())); err != nil {
 		return nil, err
 	}
-	version := ""
-	info, _ := debug.ReadBuildInfo()
-	for _, module := range info.Deps {
-		if module.Path == "github.com/IBM/sarama" {
-			version = strings.TrimPrefix(module.Version, "v")
-		}
-	}
-	return map[string]any{"client": "sarama", "version": version}, nil
+	return map[string]any{"client": "sarama", "version": worker.Version("github.com/IBM/sarama")}, nil
 }
 
 // --- records ---------------------------------------------------------------------------------------------------------

@@ -1,6 +1,9 @@
 package main
 
 import (
+	"errors"
+	"time"
+
 	"compatibility/worker"
 
 	"github.com/IBM/sarama"
@@ -17,7 +20,13 @@ func openTransactional(id string) (sarama.SyncProducer, error) {
 	config.Net.MaxOpenRequests = 1
 	config.Producer.Transaction.ID = id
 	config.Producer.Partitioner = sarama.NewManualPartitioner
-	return sarama.NewSyncProducer(servers, config)
+	for attempt := 0; ; attempt++ { // 1.42 does not repeat InitProducerId while the last transaction is being completed
+		made, err := sarama.NewSyncProducer(servers, config)
+		if attempt == 300 || !errors.Is(err, sarama.ErrConcurrentTransactions) {
+			return made, err
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 func send(used sarama.SyncProducer, topic string, values [][]byte) error {

@@ -8,6 +8,8 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"runtime/debug"
+	"strings"
 	"time"
 )
 
@@ -70,7 +72,7 @@ type Asked struct {
 	SessionMs                                                         int     `json:"session_ms"`
 	AutoCommit                                                        bool    `json:"auto_commit"`
 	Later, Silent, Alone                                              bool
-	ID, To                                                            string
+	ID, To, Interface                                                 string
 	Commits                                                           bool
 	Values                                                            [][]byte
 	Records                                                           []Record
@@ -115,6 +117,17 @@ func (asked Asked) Session() time.Duration {
 // Timeout is how long a read may take.
 func (asked Asked) Timeout() time.Duration {
 	return time.Duration(asked.TimeoutS * float64(time.Second))
+}
+
+// Version returns the release of a module with which the worker was built.
+func Version(path string) string {
+	info, _ := debug.ReadBuildInfo()
+	for _, module := range info.Deps {
+		if module.Path == path {
+			return strings.TrimPrefix(module.Version, "v")
+		}
+	}
+	panic(path + " is no dependency")
 }
 
 // Calls are a client's, by the names of README.md. Those of `admin` begin with "admin_".
