@@ -13,7 +13,7 @@ from ottla.log.batch.records import BatchBuilder, RecordBatch, batches_in
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import ProducePartition, ProduceRequest
-from ottla.raft.metadata.commands import AlterConfigs, AlterConfigs2, ConfigChange, LongConfigChange
+from ottla.raft.metadata.commands import AlterConfigs, AlterConfigs2, AlterConfigs3, ConfigChange, LongConfigChange
 from ottla.raft.metadata.results import Done
 
 from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum
@@ -196,3 +196,33 @@ async def test_a_batch_that_grows_above_the_limit_is_refused(broker: OneBroker) 
     assert len(sent) < 2_000
     producer = Producer(broker)
     assert await producer.errors(producer.send(sent)) == [ErrorCode.MESSAGE_TOO_LARGE]
+
+
+def configure(broker: OneBroker, configs: dict[str, str]) -> None:
+    broker.quorum.finalize(3)
+    changes = tuple(LongConfigChange(name, "set", value) for name, value in configs.items())
+    assert broker.quorum.decide(AlterConfigs3(TOPIC, "", changes, replace=True)) == Done()
+    broker.manager.apply_image(broker.quorum.image)
+
+
+@pytest.mark.parametrize(("codec", "fast", "small"), [("gzip", 1, 9), ("lz4", 9, 17), ("zstd", -131072, 19)])
+async def test_the_topics_level_decides_how_well_a_batch_is_compressed(
+    broker: OneBroker, codec: str, fast: int, small: int
+) -> None:
+    producer, builder = Producer(broker), BatchBuilder()
+    builder.append(None, b" ".join(b"%d" % (number * number % 977) for number in range(4_000)), timestamp_ms=1)
+    for level in (fast, small):
+        configure(broker, {"compression.type": codec, f"compression.{codec}.level": str(level)})
+        assert await producer.errors(producer.send(builder.build())) == [ErrorCode.NONE]
+    first, second = stored(broker)
+    assert first.size_bytes > second.size_bytes
+    assert [record.value for record in first.records()] == [record.value for record in second.records()]
+
+
+async def test_only_records_of_compressed_batches_have_a_limit_of_their_own(broker: OneBroker) -> None:
+    """Kafka 4.4 draws the line at the same sizes."""
+    configure(broker, {"max.decompressed.message.bytes": "1000"})
+    producer = Producer(broker)
+    sent = ((2_000, Compression.NONE), (993, Compression.GZIP), (994, Compression.GZIP))
+    pending = [producer.send(records(None, sequence=n, size=size, codec=codec)) for n, (size, codec) in enumerate(sent)]
+    assert await producer.errors(*pending) == [ErrorCode.NONE, ErrorCode.NONE, ErrorCode.INVALID_RECORD]
