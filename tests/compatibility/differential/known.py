@@ -61,7 +61,21 @@ def _later_partition(kind, request, ottla, kafka):
     return kind == "batches of a later partition" and ottla[: len(kafka)] == kafka
 
 
+def _missing_feature(kind, request, ottla, kafka):
+    is_missing = kind == "topic setting" and request[0] in ("unclean.leader.election.enable", "remote.storage.enable")
+    return is_missing and (ottla, kafka) == ([INVALID_CONFIG], [0]) and request[1].strip().lower() == "true"
+
+
+def _small_segments(kind, request, ottla, kafka):
+    is_accepted = (
+        kind == "topic setting" and request[0] == "segment.bytes" and (ottla, kafka) == ([0], [INVALID_CONFIG])
+    )
+    return is_accepted and int(request[1]) < 1 << 20
+
+
 KNOWN = {
+    "`segment.bytes` may be below 1 MiB.": _small_segments,
+    "`unclean.leader.election.enable` and `remote.storage.enable` can only be `false`.": _missing_feature,
     "A batch with wrong offset deltas or lengths, or with a producer id but no epoch, is refused": _malformed,
     "Where Kafka answers a bad batch with `UNKNOWN_SERVER_ERROR`, Ottla's error names the cause.": _named_cause,
     "It also recompresses records from before 1970, which Kafka refuses.": _before_1970,
