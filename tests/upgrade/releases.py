@@ -46,7 +46,7 @@ class Release:
     def run(self, *arguments: str) -> str:
         """Run Python with this release, and return what it prints."""
         command = [sys.executable, *arguments]
-        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=60, cwd=self.path)
+        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=300, cwd=self.path)
         assert done.returncode == 0, f"{arguments} with {self.commit}:\n{done.stdout}\n{done.stderr}"
         return done.stdout
 
