@@ -11,7 +11,7 @@ from ottla.client.testing import cluster
 from ottla.log.batch.records import MAX_DECOMPRESSED_BYTES
 
 from ...compatibility.differential.batches import GZIP, ZSTD, Batch, Record, decode
-from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in
+from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in, until
 from ...compatibility.differential.scenarios import fetch_request, offsets_request, produce_request, produced
 
 FRAME_BYTES_MAX = 200_000
@@ -20,7 +20,7 @@ NOW_MS = int(time.time() * 1000)
 
 @pytest.fixture(scope="module")
 def node():
-    with cluster(kafka=True, frame_bytes_max=FRAME_BYTES_MAX) as running:
+    with cluster(kafka=True, frame_bytes_max=FRAME_BYTES_MAX, log_cleaner_backoff_ms=100) as running:
         yield running
 
 
@@ -117,6 +117,20 @@ def test_limits_of_zero_return_the_first_batch(broker, topic, version):
     for _ in range(2):
         produce(broker, name, Batch([Record(NOW_MS)]))
     assert fetch(broker, name, 0, version, limit=0) == fetch(broker, name, 0, version, max_bytes=0) == [0]
+
+
+def test_a_fetch_passes_over_segments_that_compaction_has_emptied(node, broker, topic):
+    name = topic(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0)
+    for key in b"aaaaaaab":  # a segment for each
+        produce(broker, name, Batch([Record(NOW_MS, bytes([key]), bytes(900))]))
+    with sync.connect(node.servers) as client, client.consumer(name) as consumer:
+
+        def first_offset():
+            consumer.seek(name, 0, 0)
+            return next(iter(consumer)).offset
+
+        until(first_offset, lambda offset: offset == 6)
+    assert fetch(broker, name, 0, version=4) == fetch(broker, name, 0, version=13) == [6]
 
 
 def test_min_bytes_counts_what_is_available(broker, topic):
