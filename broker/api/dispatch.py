@@ -71,7 +71,7 @@ from .delete_records import delete_records
 from .fetch import LongPolls, fetch
 from .groups import GroupsApi
 from .levels import LevelsApi
-from .list_offsets import list_offsets
+from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
 from .new_partitions import NewPartitions
@@ -264,8 +264,7 @@ class Api:
     async def _plain(self, request: Request) -> Response:
         match request:
             case ListOffsetsRequest():
-                await self.new_partitions.wait_for_logs(request.partitions)
-                return await list_offsets(self._manager, request)
+                return await list_offsets_when_open(self._manager, request, self.new_partitions)
             case DeleteRecordsRequest():
                 await self.new_partitions.wait_for_logs(request.partitions)
                 return await delete_records(self._manager, request)

@@ -6,7 +6,7 @@ Only its leader answers.
 import asyncio
 
 from ottla.log.errors import LogError
-from ottla.log.model import Offset
+from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import (
     AT_TIME,
@@ -23,6 +23,7 @@ from ..replication.partition_leader import PartitionLeader
 from ..replication.partition_reads import check_epoch
 from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
+from .new_partitions import NewPartitions
 from .time_lookup import Found, first_at_time, newest_time
 
 TURN = 256
@@ -36,6 +37,34 @@ async def list_offsets(manager: ReplicaManager, request: ListOffsetsRequest) -> 
         if number % TURN == 0:
             await asyncio.sleep(0)  # let other tasks run
     return ListOffsetsResponse(tuple(results))
+
+
+async def list_offsets_when_open(
+    manager: ReplicaManager, request: ListOffsetsRequest, new_partitions: NewPartitions
+) -> ListOffsetsResponse:
+    """Answer each query as soon as its own log is open.
+
+    While a query waited for the logs of the others, its partition could take its first records. A consumer that begins
+    at the latest offset would miss them.
+    """
+    opening = {
+        index: query
+        for index, query in enumerate(request.partitions)
+        if manager.is_opening(TopicIdPartition(query.topic_id, query.partition))
+    }
+    if not opening:
+        return await list_offsets(manager, request)
+
+    async def when_open(query: OffsetQuery) -> OffsetResult:
+        await new_partitions.wait_for_logs([query])
+        return await _answer(manager, query, request.committed)
+
+    others = tuple(query for index, query in enumerate(request.partitions) if index not in opening)
+    async with asyncio.TaskGroup() as tasks:
+        late = {index: tasks.create_task(when_open(query)) for index, query in opening.items()}
+        early = iter((await list_offsets(manager, ListOffsetsRequest(others, request.committed))).partitions)
+    indexes = range(len(request.partitions))
+    return ListOffsetsResponse(tuple(late[index].result() if index in late else next(early) for index in indexes))
 
 
 async def _answer(manager: ReplicaManager, query: OffsetQuery, committed: bool) -> OffsetResult:

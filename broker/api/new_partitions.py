@@ -51,15 +51,15 @@ class NewPartitions:
             self._changed.set_result(None)
             self._changed = None
 
-    async def wait(self, partitions: Sequence[tuple[str, int]], *, for_read: bool = False) -> None:
+    async def wait(self, partitions: Sequence[tuple[str, int]]) -> None:
         """Wait until this broker knows these partitions, by topic name and number, and has opened their logs."""
-        manager = self._manager
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(READ_WAIT_S if for_read else WAIT_S):
-                for name, partition in partitions:
-                    await self._until_known(name, partition)
-        topics = manager.image.topics
+        await self._wait_until_known(partitions, WAIT_S)
+        topics = self._manager.image.topics
         await self._until_open([TopicIdPartition(topics[name].topic_id, n) for name, n in partitions if name in topics])
+
+    async def wait_for_metadata(self, partitions: Sequence[tuple[str, int]]) -> None:
+        """Wait until this broker knows the partitions that a read names."""
+        await self._wait_until_known(partitions, READ_WAIT_S)
 
     async def wait_for_logs(self, partitions: Iterable[OfPartition]) -> bool:
         """Wait for the logs of those partitions that this broker is about to lead. Returns whether there were any."""
@@ -68,6 +68,12 @@ class NewPartitions:
         if opening:
             await self._until_open(opening)
         return bool(opening)
+
+    async def _wait_until_known(self, partitions: Sequence[tuple[str, int]], timeout_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                for name, partition in partitions:
+                    await self._until_known(name, partition)
 
     async def _until_known(self, name: str, partition: int) -> None:
         while (topic := self._manager.image.topics.get(name)) is None or partition >= len(topic.partitions):

@@ -40,7 +40,7 @@ async def list_offsets(view: BrokerView, caller: Caller, header: Header, request
     """Answer ListOffsets."""
     if len(view.image.brokers) > 1:  # the client may know a new partition from another node
         named = [(topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions]
-        await view.api.new_partitions.wait(named, for_read=True)
+        await view.api.new_partitions.wait_for_metadata(named)
     queries = tuple(_query(view, topic.name, asked) for topic in request.topics for asked in topic.partitions)
     committed = field(request, "isolation_level", 0) == READ_COMMITTED
     response = await view.ask(ListOffsetsRequest(queries, committed), ListOffsetsResponse)

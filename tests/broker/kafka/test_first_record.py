@@ -1,12 +1,16 @@
 """The first records to a new topic, sent before their leader has applied the metadata or opened the log."""
 
+import asyncio
+import threading
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
 from ottla.broker.api import new_partitions
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.client.testing import LocalCluster, cluster
 
 from ...compatibility.differential.pair import Broker
@@ -51,6 +55,34 @@ def test_the_end_of_a_topic_that_is_not_known_yet_is_before_its_first_record(thr
             assert error_of(producer.ask(produce("awaited", batch()))) == 0
         [end] = consumer.receive(ApiKey.LIST_OFFSETS, 1)["topics"][0]["partitions"]
         assert (end["error_code"], end["offset"]) == (0, 0)
+
+
+def test_the_end_of_a_new_partition_is_found_before_the_other_logs_are_open(
+    three: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    produced, open_log = threading.Event(), ReplicaManager._open_log
+
+    async def second_opens_late(self, key, name, topic):
+        if key.partition == 1:
+            await asyncio.to_thread(produced.wait, 60)
+        await open_log(self, key, name, topic)
+
+    monkeypatch.setattr(ReplicaManager, "_open_log", second_opens_late)
+    monkeypatch.setattr(new_partitions, "OPEN_WAIT_S", 60.0)
+    asked = offsets_request("pair", -1)
+    [first] = asked["topics"][0]["partitions"]
+    asked["topics"][0]["partitions"] = [{**first, "partition_index": 1}, first]
+    creation = create("pair", places=(1,))
+    [topic] = creation.topics
+    both = (*topic.assignments, replace(topic.assignments[0], partition_index=1))
+    with closing(Broker(three.kafka_servers[0])) as consumer, Raw(three.kafka_servers[0]) as producer:
+        consumer.send(ApiKey.LIST_OFFSETS, 1, asked)
+        with Raw(three.kafka_servers[1]) as other:
+            assert other.ask(replace(creation, topics=(replace(topic, assignments=both),))).topics[0].error_code == 0
+        assert error_of(producer.ask(produce("pair", batch()))) == 0
+        produced.set()
+        ends = consumer.receive(ApiKey.LIST_OFFSETS, 1)["topics"][0]["partitions"]
+    assert [(end["partition_index"], end["error_code"], end["offset"]) for end in ends] == [(1, 0, 0), (0, 0, 0)]
 
 
 def test_records_for_a_topic_that_is_not_known_yet_are_stored_in_order(three: LocalCluster) -> None:
