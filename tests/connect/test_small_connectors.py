@@ -49,6 +49,9 @@ class People(Sink):
                 [f"[{rows}]"],
             )
 
+    async def close(self):
+        await self.db.close()
+
 
 @limited
 async def test_a_source_of_ten_lines_loses_and_repeats_nothing(tmp_path: Path) -> None:

@@ -54,7 +54,10 @@ def is_ready(address: str) -> bool:
     try:
         with urllib.request.urlopen(f"http://{address}/health/ready", timeout=1) as response:
             return response.status == 200
-    except (urllib.error.URLError, OSError):
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        return False
+    except OSError:
         return False
 
 

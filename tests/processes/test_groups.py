@@ -65,6 +65,7 @@ async def test_a_group_is_set_shown_kept_and_removed(tmp_path: Path) -> None:
         assert (await asyncio.to_thread(get, node, "/v1/groups/billing"))["lag"] == 3
         with pytest.raises(urllib.error.HTTPError) as missing:
             await asyncio.to_thread(get, node, "/v1/groups/nobody")
+        missing.value.close()
         assert missing.value.code == 404
         assert (await ottla(node, "group", "seek", "billing", "--to", "end", "-y"))[0] == 0
         assert (await ottla(node, "group", "show", "billing"))[1].startswith("billing  lag 0  ")

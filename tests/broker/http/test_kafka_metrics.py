@@ -79,6 +79,7 @@ def test_one_node_can_tell_of_all(servers: LocalCluster) -> None:
 def test_unknown_parameters_are_refused(servers: LocalCluster) -> None:
     with pytest.raises(HTTPError) as refused:
         read(next(iter(servers)), "?scope=all")
+    refused.value.close()
     assert refused.value.code == 400
 
 

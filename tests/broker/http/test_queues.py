@@ -86,4 +86,5 @@ def test_a_queue_without_topic_or_group_is_not_found(servers):
     for path in ("/v1/queues/none/groups/workers", "/v1/queues/jobs/groups/nobody"):
         with pytest.raises(urllib.error.HTTPError) as refused:
             ask(servers, path)
+        refused.value.close()
         assert refused.value.code == 404

@@ -82,12 +82,14 @@ def test_without_any_permission_each_request_is_refused(servers: LocalCluster, k
             raw.send(frame_of(entity))
             response = raw.receive()
             if response is None:  # the request names nothing, and its response has no other place for an error
+                raw.close()
                 raw = connected(servers, "nobody")
                 continue
             answer = read_response(key, version, split_header(key, version, response)[1])
             found |= codes(answer)
             if key in FILTERED:
                 assert not answer.groups if key is ApiKey.LIST_GROUPS else not answer.transaction_states
+    raw.close()
     assert found <= OTHERS | REFUSALS
     assert found & REFUSALS or key in FILTERED
 

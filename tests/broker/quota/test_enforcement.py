@@ -159,6 +159,7 @@ def test_new_clients_of_the_http_port_count_too(servers: LocalCluster, limit: Li
         kafka.is_served()  # both ports have the same allowance
     with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"{url}/v1/topics/{TOPIC}/records", timeout=30)
+    refused.value.close()
     assert refused.value.code == 429
     assert 0 < int(refused.value.headers["Retry-After"]) <= 10
     with pytest.raises(ConnectFailed, match="over its quota connection_creation_rate"), sync.connect(servers):
@@ -191,6 +192,7 @@ def test_a_stream_of_events_is_counted(servers: LocalCluster, limit: Limits) -> 
     with urllib.request.urlopen(live, timeout=30):
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(url, timeout=30)
+        refused.value.close()
         assert refused.value.code == 429
 
 
@@ -203,6 +205,7 @@ def test_http_clients_are_told_when_to_come_again(servers: LocalCluster, limit: 
             assert answer.status == 200
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(request, timeout=30)
+        refused.value.close()
         assert refused.value.code == 429
         assert int(refused.value.headers["Retry-After"]) > PAUSE_S_MAX
         assert json.loads(refused.value.read())["code"] == "OTTLA-QUOTA-EXCEEDED"

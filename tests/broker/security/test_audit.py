@@ -161,7 +161,8 @@ def test_refusals_over_http_have_the_address_of_the_client(servers: LocalCluster
             data = None if body is None else json.dumps(body).encode()
             with pytest.raises(urllib.error.HTTPError) as refused:
                 urllib.request.urlopen(urllib.request.Request(f"http://{servers.servers[0]}{path}", data, headers))
-            assert refused.value.code == 403, refused.value.read()
+            with refused.value as response:
+                assert response.code == 403, response.read()
         admin.admin.revoke("somebody")
         admin.admin.create_topic(f"{topic}-last", partitions=1)
         found = []

@@ -1,6 +1,7 @@
 """Backups in an object store, through a network that loses one request in ten."""
 
 import asyncio
+import io
 import itertools
 import os
 import threading
@@ -41,7 +42,10 @@ class BadNetwork:
         async with (
             aiohttp.ClientSession(auto_decompress=False) as session,
             session.request(
-                request.method, self._target + request.raw_path, headers=request.headers, data=body
+                request.method,
+                self._target + request.raw_path,
+                headers=request.headers,
+                data=io.BytesIO(body) if body else body,
             ) as answer,
         ):
             content = await answer.read()
@@ -79,7 +83,8 @@ def served(handler: Callable[[web.Request], Any]) -> Iterator[str]:
     finally:
         asyncio.run_coroutine_threadsafe(runner.cleanup(), loop).result(10)
         loop.call_soon_threadsafe(loop.stop)
-        thread.join(10)
+        thread.join()
+        loop.close()
 
 
 @pytest.fixture

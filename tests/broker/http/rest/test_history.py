@@ -53,4 +53,5 @@ def test_what_has_not_changed_is_not_sent_again(servers: LocalCluster) -> None:
         tag = response.headers["ETag"]
     with pytest.raises(HTTPError) as unchanged:
         urllib.request.urlopen(urllib.request.Request(url, headers={"If-None-Match": tag}))
+    unchanged.value.close()
     assert unchanged.value.code == 304
