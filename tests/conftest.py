@@ -6,6 +6,7 @@ Tests that need a system which is not installed are skipped. With OTTLA_REQUIRE_
 import gc
 import os
 import signal
+import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -77,9 +78,12 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(autouse=True)
 def _garbage_of_the_test(request: pytest.FixtureRequest) -> Iterator[None]:
     """Collect garbage after each test, so that an unclosed resource fails the test that opened it, not a later one."""
+    modules = len(sys.modules)
     yield
     request.node.funcargs.clear()
     gc.collect()
+    if len(sys.modules) > modules:  # or each later collection would look at what the test has imported
+        gc.freeze()
 
 
 @pytest.fixture(autouse=True, scope="module")

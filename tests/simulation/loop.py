@@ -254,7 +254,7 @@ def _close(coroutine: Any) -> None:
 
 
 def _disable_finalizers(loop: SimulatedLoop) -> None:
-    """Mark aiohttp's objects of a loop as closed. They warn otherwise, but a killed process closes nothing."""
+    """Mark the connections of a loop as closed. They warn otherwise, but a killed process closes nothing."""
     closed = {
         aiohttp.ClientSession: ("_connector", None),
         aiohttp.TCPConnector: ("_closed", True),
@@ -264,6 +264,8 @@ def _disable_finalizers(loop: SimulatedLoop) -> None:
     for each in gc.get_objects():
         if type(each) in closed and getattr(each, "_loop", None) is loop:
             setattr(each, *closed[type(each)])
+        elif type(each) is asyncio.StreamWriter and each._loop is loop:
+            each.close()
 
 
 def _is_aiohttps_own(error: Any) -> bool:

@@ -205,7 +205,6 @@ def test_http_clients_are_told_when_to_come_again(servers: LocalCluster, limit: 
             assert answer.status == 200
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(request, timeout=30)
-        refused.value.close()
         assert refused.value.code == 429
         assert int(refused.value.headers["Retry-After"]) > PAUSE_S_MAX
         assert json.loads(refused.value.read())["code"] == "OTTLA-QUOTA-EXCEEDED"
