@@ -109,7 +109,11 @@ class Consumer(Mirrored, Generic[K, V]):
         try:
             yield from records
         finally:
-            self._give_back()
+            if self._ahead:
+                self._background.clean_up(self._take_back)
+
+    async def _take_back(self) -> None:
+        self._inner.take_back()
 
     def _decoded(self, decode: Decode, records: Iterator[ConsumerRecord[K, V]]) -> Iterator[ConsumerRecord[K, V]]:
         record = None

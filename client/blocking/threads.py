@@ -67,6 +67,18 @@ class Background:
 
         return self.run(work)
 
+    def clean_up(self, make: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Run a coroutine that ends a generator, unless the loop has stopped.
+
+        The garbage collector may close a generator in any thread. In one with an event loop, this does not wait.
+        """
+        if self.stopped:
+            return
+        if _is_in_loop():
+            self.begin(make)
+        else:
+            self.run(make)
+
     def tell(self, function: Callable[[], object]) -> None:
         """Schedule a function in the loop's thread, without waiting for it."""
         self._started().call_soon_threadsafe(function)
@@ -227,10 +239,16 @@ class Worker:
 _Outcome = tuple[Any, Exception | None]
 
 
-def _refuse_in_loop() -> None:
+def _is_in_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:
+        return False
+    return True
+
+
+def _refuse_in_loop() -> None:
+    if not _is_in_loop():
         return
     raise OttlaError(
         "the blocking SDK was called from a coroutine, whose event loop it would block.",

@@ -73,5 +73,4 @@ class Mirrored:
                 if end is not None:
                     raise end
         finally:
-            if not self._background.stopped:  # otherwise closing the client has ended the generator
-                self._background.run(iterator.aclose)  # type: ignore[attr-defined]
+            self._background.clean_up(iterator.aclose)  # type: ignore[attr-defined]

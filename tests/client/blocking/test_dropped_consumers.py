@@ -1,11 +1,14 @@
 """A consumer that a program dropped in mid-stream ends with its client."""
 
+import asyncio
 import gc
 
 import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
+from tests.client.fake_broker import FakeCluster
+from tests.client.test_consumer import fill
 
 
 def test_it_leaves_its_group_and_no_task_behind(ottla_cluster: LocalCluster, caplog: pytest.LogCaptureFixture) -> None:
@@ -31,3 +34,18 @@ def test_it_ends_also_while_the_cluster_is_gone(ottla_cluster: LocalCluster, cap
         ottla_cluster.kill(1)
     gc.collect()
     assert "Task was destroyed" not in caplog.text
+
+
+@pytest.mark.parametrize("method", ["batches", "read_to_end", "fetch_batches"])
+def test_an_abandoned_iterator_may_be_collected_in_an_event_loop(fake: FakeCluster, method: str) -> None:
+    fill(fake.create("t"), 0, 10, per_batch=1)
+    with sync.connect(fake.servers) as client, client.consumer("t") as consumer:
+        iterators = [getattr(consumer, method)()]
+        next(iterators[0])
+
+        async def collect() -> None:
+            iterators.clear()  # an error in its finalizer fails the test as a warning
+
+        asyncio.run(collect())
+        consumer.seek("t", 0, 7)
+        assert next(consumer).offset == 7
