@@ -6,7 +6,7 @@ import http.client
 import socket
 import ssl
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
@@ -51,8 +51,10 @@ def get(server: str, path: str, ca: Path | None = None, user: str = "") -> int:
         if ca is None
         else http.client.HTTPSConnection(host, int(port), timeout=30, context=trusting(ca))
     )
-    connection.request("GET", path, headers=headers)
-    return connection.getresponse().status
+    with closing(connection):
+        connection.request("GET", path, headers=headers)
+        with connection.getresponse() as response:
+            return response.status
 
 
 def test_a_node_answers_tls_from_mode_trial_on(secret_file: str, tmp_path: Path) -> None:
