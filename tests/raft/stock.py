@@ -10,12 +10,15 @@ from unittest import mock
 import pysyncobj.journal
 import pysyncobj.pickle
 import pysyncobj.syncobj
+import pytest
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.journal import MemoryJournal
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 PICKLERS = ("loads", "dumps", "load", "dump")
+UNCLOSED_JOURNALS = pytest.mark.filterwarnings(r"ignore:unclosed file .*/journal(\.meta)?'>:ResourceWarning")
+"""PySyncObj's FileJournal never closes its metadata file, and has no public method that closes the journal."""
 
 
 @functools.cache

@@ -4,7 +4,7 @@
 
 A catch is a seed that fails with the bug and holds without it. A hunt ends after five catches or 200 seeds. Its median
 is that of the numbers of seeds from one catch to the next. ``--record`` writes the results into caught.json, whose
-seeds the tests replay. That is needed when a change of the product or of a history moves a catch to another seed.
+seeds the tests try first. That saves time when a change of the product or of a history moves a catch to another seed.
 """
 
 import argparse

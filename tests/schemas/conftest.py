@@ -8,12 +8,13 @@ from confluent_kafka.schema_registry import SchemaRegistryClient
 from ottla.client.testing import LocalCluster, cluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def servers() -> Iterator[LocalCluster]:
     with cluster(nodes=3) as running:
         yield running
 
 
 @pytest.fixture
-def registry(servers: LocalCluster) -> SchemaRegistryClient:
-    return SchemaRegistryClient({"url": ",".join(f"http://{each}" for each in servers)})
+def registry(servers: LocalCluster) -> Iterator[SchemaRegistryClient]:
+    with SchemaRegistryClient({"url": ",".join(f"http://{each}" for each in servers)}) as client:
+        yield client

@@ -16,7 +16,9 @@ from ottla.raft.consensus.wal_format import WalDamaged
 
 from ..cluster import WAL_DIRECTORY, World
 from ..lonely import Lonely
-from ..stock import Stock, stock_clock, stock_pickle
+from ..stock import UNCLOSED_JOURNALS, Stock, stock_clock, stock_pickle
+
+pytestmark = UNCLOSED_JOURNALS
 
 X, Y = b"\0x", b"\0y"
 

@@ -14,7 +14,9 @@ from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotMeta, encode_
 from ..cluster import CLUSTER, World
 from ..fuzz import EAGER
 from ..lonely import Lonely
-from ..stock import Stock, stock_clock, stock_pickle
+from ..stock import UNCLOSED_JOURNALS, Stock, stock_clock, stock_pickle
+
+pytestmark = UNCLOSED_JOURNALS
 
 X, Y = b"\0x", b"\0y"
 

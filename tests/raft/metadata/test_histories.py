@@ -37,6 +37,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.image import KAFKA, Listener, MetadataImage, Partition, Rules, Topic, empty_image
 from ottla.raft.metadata.image_codec import TOPICS_PER_PIECE, UnreadableImage, decode_image, encode_image, image_pieces
+from ottla.raft.metadata.levels import NEWEST
 from ottla.raft.metadata.replay import replay, replay_all
 from ottla.raft.metadata.results import (
     Done,
@@ -489,8 +490,8 @@ def test_no_other_bytes_are_taken_for_an_image(data: bytes) -> None:
 
 
 def test_an_image_of_a_later_release_is_refused() -> None:
-    with pytest.raises(UnreadableImage, match="feature level 3"):
-        decode_image(encode_image(replace(empty_image("c"), feature_level=3)))
+    with pytest.raises(UnreadableImage, match=f"feature level {NEWEST + 1}"):
+        decode_image(encode_image(replace(empty_image("c"), feature_level=NEWEST + 1)))
 
 
 def test_an_image_without_observers_and_changes_is_one_that_the_release_before_can_hold() -> None:

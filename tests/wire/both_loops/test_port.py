@@ -114,7 +114,9 @@ async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: Lo
             for _ in range(passes):
                 await asyncio.sleep(0)
             served.answer_tls()
-            assert await echoes(*await asyncio.open_connection(sock=client.dup()))
+            reader, writer = await asyncio.open_connection(sock=client.dup())
+            served.callback(writer.close)
+            assert await echoes(reader, writer)
 
 
 @pytest.mark.parametrize("passes", range(6))
