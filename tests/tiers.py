@@ -2,10 +2,10 @@
 
 The first rule that fits decides:
 
-nightly       marked ``slow``, or a case beyond those that ``by_day`` allows. Runs only with TESTS_NIGHTLY=1.
+nightly       marked ``slow``, or a case beyond those that ``by_day`` or SEEDS_BY_DAY allow. Needs TESTS_NIGHTLY=1.
 real_system   needs a program that pip does not install: marked so, or in a directory of REAL_SYSTEM_DIRECTORIES.
-unit          tests one package, and its module imports nothing that starts nodes or processes.
-integration   all others.
+unit          tests one package with fixed examples, and its module imports nothing that starts nodes or processes.
+integration   all others, including property tests and random histories.
 """
 
 import sys
@@ -15,10 +15,13 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from hypothesis import is_hypothesis_test
 
 TESTS = Path(__file__).parent
 TIERS = ("unit", "integration", "real_system", "nightly")
 REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential")
+SEEDS_BY_DAY = 10
+"""The values of a parameter ``seed`` that run by day, unless the test is marked ``by_day`` or needs a real system."""
 PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
 INTEGRATION_MODULES = {"subprocess", "ottla.client.testing", "tests.simulation.world"}
 """Modules that start processes, nodes in threads, or simulated nodes."""
@@ -28,9 +31,10 @@ def tiers_of(items: Iterable[pytest.Item]) -> Iterator[tuple[pytest.Item, str]]:
     """Yield each test with its tier. A case that is named on the command line is the first of its test here."""
     seen: dict[tuple[object, ...], list[object]] = {}
     for item in items:
+        assert isinstance(item, pytest.Function)
         if item.get_closest_marker("slow") or _is_beyond_by_day(item, seen):
             yield item, "nightly"
-        elif item.get_closest_marker("real_system") or any(map(item.path.is_relative_to, REAL_SYSTEM_DIRECTORIES)):
+        elif _needs_real_system(item):
             yield item, "real_system"
         else:
             yield item, "unit" if _is_unit_test(item) else "integration"
@@ -41,26 +45,35 @@ def area_of(path: Path) -> str:
     return path.relative_to(TESTS).parts[0]
 
 
-def _is_beyond_by_day(item: pytest.Item, seen: dict[tuple[object, ...], list[object]]) -> bool:
+def _parameters(item: pytest.Function) -> dict[str, object]:
+    return item.callspec.params if hasattr(item, "callspec") else {}
+
+
+def _needs_real_system(item: pytest.Function) -> bool:
+    return bool(item.get_closest_marker("real_system")) or any(map(item.path.is_relative_to, REAL_SYSTEM_DIRECTORIES))
+
+
+def _is_beyond_by_day(item: pytest.Function, seen: dict[tuple[object, ...], list[object]]) -> bool:
     """``seen`` has the values of each parameter so far, by test."""
-    chosen = item.get_closest_marker("by_day")
-    if chosen is None:
-        return False
-    assert isinstance(item, pytest.Function)
+    if (chosen := item.get_closest_marker("by_day")) is not None:
+        counts = chosen.kwargs
+    else:
+        counts = {"seed": SEEDS_BY_DAY} if "seed" in _parameters(item) and not _needs_real_system(item) else {}
     too_many = False
-    for name, count in chosen.kwargs.items():
-        value, values = item.callspec.params[name], seen.setdefault((item.parent, item.originalname, name), [])
+    for name, count in counts.items():
+        value, values = _parameters(item)[name], seen.setdefault((item.parent, item.originalname, name), [])
         if value not in values:
             values.append(value)
         too_many |= values.index(value) >= count
     return too_many
 
 
-def _is_unit_test(item: pytest.Item) -> bool:
-    assert isinstance(item, pytest.Function)
-    if item.get_closest_marker("processes") or item.get_closest_marker("integration"):
+def _is_unit_test(item: pytest.Function) -> bool:
+    if any(map(item.get_closest_marker, ("processes", "integration", "by_day"))) or "seed" in _parameters(item):
         return False
-    return "ottla_cluster" not in item.fixturenames and _is_unit_module(item.module)
+    if is_hypothesis_test(item.obj) or "ottla_cluster" in item.fixturenames:
+        return False
+    return _is_unit_module(item.module)
 
 
 @cache

@@ -17,7 +17,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 PICKLERS = ("loads", "dumps", "load", "dump")
-UNCLOSED_JOURNALS = pytest.mark.filterwarnings(r"ignore:unclosed file .*/journal(\.meta)?'>:ResourceWarning")
+UNCLOSED_JOURNALS = pytest.mark.filterwarnings(r"ignore:unclosed file .*/journal(\.meta)?':ResourceWarning")
 """PySyncObj's FileJournal never closes its metadata file, and has no public method that closes the journal."""
 
 

@@ -32,12 +32,12 @@ FORWARD = ("new",)
 BACK_AND_FORWARD = ("new", "old", "new, killed")
 
 
-@pytest.fixture(params=COMMITS)
+@pytest.fixture(params=sorted(COMMITS, key=LEVELS.__getitem__, reverse=True))
 def released(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
     return Release(request.param, tmp_path / "released")
 
 
-@pytest.mark.by_day(stages=1)
+@pytest.mark.by_day(stages=1, released=1)
 @pytest.mark.parametrize("stages", [FORWARD, BACK_AND_FORWARD], ids=["forward", "back-and-forward"])
 async def test_a_loaded_cluster_changes_its_release_node_by_node(
     released: Release, stages: tuple[str, ...], tmp_path: Path

@@ -466,10 +466,11 @@ def test_metadata_tells_of_a_refusal_where_there_is_a_place_for_it(version: int,
 BY_SCHEMA = [(key, version) for key, version in every_version() if key in _handlers()]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("key", "version"), BY_SCHEMA)
 def test_responses_are_written_as_kio_writes_them(key: ApiKey, version: int) -> None:
     chance = random.Random(f"{key.name} {version}")
-    for _ in range(20):
+    for _ in range(examples(20, by_day=6)):
         response = example(load_response_schema(key, version), chance)
         assert encode(key, version, _mapping(response)) == body_of(response)
 

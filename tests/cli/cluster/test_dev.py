@@ -198,6 +198,7 @@ def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_says_how
             assert first.wait(TIMEOUT_S) == 0
 
 
+@pytest.mark.slow
 def test_a_secure_cluster_prints_commands_that_work(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path / "a b"))
     with wiped(tmp_path / "a b"):

@@ -64,6 +64,7 @@ class Shell:
         return done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_the_commands_of_the_page_work(tmp_path: Path) -> None:
     lines = [line.partition("  #")[0].rstrip() for block in blocks("") for line in block.splitlines()]
