@@ -167,9 +167,10 @@ class DevNodes:
 
     def _await_end(self, nodes: list[DevNode], timeout_s: float) -> None:
         deadline_s = time.monotonic() + timeout_s
+        pids = {node.process.pid for node in nodes if node.process is not None}
         while time.monotonic() < deadline_s:
             self._reap()
-            if not any(node.alive for node in nodes):
+            if not any(node.alive for node in nodes) and pids.isdisjoint(self._children):  # leave no zombie
                 return
             time.sleep(POLL_S)
 

@@ -39,6 +39,8 @@ class Link:
     def close(self) -> None:
         self._writer.close()
 
+    __del__ = close  # a link is dropped if its client ends, or if two requests have connected at once
+
 
 class Servers:
     """The brokers by address, with a connection to each that was asked. Raises Lost without an answer in ``try_s``."""
