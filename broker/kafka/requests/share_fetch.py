@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.quotas import CONSUME
 
 from ...control.queue_messages import SharePartitionKey
 from ...queue.job import Settled, Taken
@@ -16,6 +17,7 @@ from ..caller import Caller
 from ..codec.entities import Entity, Fields, duration, field, id_of, milliseconds, uuid_of
 from ..codec.header import Header
 from ..share_sessions import FINAL, FIRST, ShareSession
+from ..throttling import charge
 from ..versions import ApiKey
 from ..view import BrokerView
 
@@ -67,17 +69,19 @@ async def share_fetch(view: BrokerView, caller: Caller, header: Header, request:
         errors = await view.api.queues.settle(said)
         await view.api.queues.release(_keys(group, session), member)
         return _answer(view, caller, group, {}, {}, _ack_errors(acks, errors))
+    only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
     order = Order(
         _keys(group, session),
         member,
-        0 if renews else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
+        0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
         min(request.max_bytes, RESPONSE_BYTES_MAX),
-        0 if renews else milliseconds(request.max_wait) / 1000,
+        0 if only_acknowledges else milliseconds(request.max_wait) / 1000,
         careful=True,
         whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
     )
     took = await view.api.queues.take(order, said)
     records = {each.served.key: (each.taken, b"".join(each.batches)) for each in took.handfuls}
+    charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
     failed = {key: error for key, error in took.refused.items() if error.error not in _HIDDEN}
     return _answer(view, caller, group, records, failed, _ack_errors(acks, took.settled))
 

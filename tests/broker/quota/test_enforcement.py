@@ -17,6 +17,8 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 from tests.broker.kafka.kio_bytes import frame_of, inner, request_class
 from tests.broker.kafka.node import Raw
+from tests.broker.kafka.share_member import heartbeat as share_heartbeat
+from tests.broker.kafka.streams_member import ask_coordinator
 from tests.log.builders import batch
 
 TOPIC = "orders"
@@ -111,6 +113,37 @@ def test_a_consumer_over_its_quota_gets_nothing(servers: LocalCluster, limit: Li
     with Raw(servers.kafka_servers[0]) as raw:  # another connection does not help
         second = raw.ask(fetch(), client="reader")
         assert (second.responses, second.throttle_time) == ((), timedelta(seconds=PAUSE_S_MAX))
+
+
+def test_a_share_consumer_over_its_quota_gets_nothing(servers: LocalCluster, limit: Limits) -> None:
+    with sync.connect(servers) as client, Raw(servers.kafka_servers[0]) as raw:
+        client.admin.create_topic("jobs", partitions=1)
+        [assigned] = ask_coordinator(raw, share_heartbeat(0)).assignment.topic_partitions
+    schema = request_class(ApiKey.SHARE_FETCH, 1)
+    partition = inner(schema, "topics", "partitions")(partition_index=0, acknowledgement_batches=())
+    request = schema(
+        group_id="workers",
+        member_id="m",
+        share_session_epoch=0,
+        max_wait=timedelta(seconds=9),
+        min_bytes=1,
+        max_records=10,
+        batch_size=10,
+        topics=(inner(schema, "topics")(topic_id=assigned.topic_id, partitions=(partition,)),),
+        forgotten_topics_data=(),
+    )
+
+    def fetch_a_new_record(client_id: str) -> tuple[bool, timedelta]:
+        with sync.connect(servers) as client, client.producer() as producer:
+            producer.send("jobs", b"x")
+        with Raw(servers.kafka_servers[0]) as raw:
+            answer = raw.ask(request, client=client_id)
+        return any(each.records for topic in answer.responses for each in topic.partitions), answer.throttle_time
+
+    limit({"consume": LITTLE}, client="worker")
+    assert fetch_a_new_record("worker") == (True, timedelta(seconds=PAUSE_S_MAX))
+    assert fetch_a_new_record("worker") == (False, timedelta(seconds=PAUSE_S_MAX))
+    assert fetch_a_new_record("modest") == (True, timedelta(0))
 
 
 @pytest.mark.parametrize(("version", "error"), [(5, ErrorCode.NONE), (6, ErrorCode.THROTTLING_QUOTA_EXCEEDED)])
