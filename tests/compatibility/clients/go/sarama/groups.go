@@ -176,6 +176,9 @@ func commit(asked worker.Asked) (any, error) {
 }
 
 func offsets(group, topic string) (any, error) {
+	if err := reconnect(); err != nil {
+		return nil, err
+	}
 	found, err := admin.ListConsumerGroupOffsets(group, nil)
 	if err != nil {
 		return nil, kafkas(err)

@@ -49,13 +49,24 @@ func since23(config *sarama.Config) *sarama.Config {
 	return config
 }
 
-func hello(asked worker.Asked) (any, error) {
-	servers, login = strings.Split(asked.Servers, ","), asked.Login
-	var err error
-	if client, err = sarama.NewClient(servers, newConfig()); err != nil {
-		return nil, err
+// reconnect replaces the admin client. That of 1.42 goes on using a connection that was idle for too long, or whose broker
+// was restarted.
+func reconnect() (err error) {
+	if admin != nil {
+		admin.Close()
 	}
 	if admin, err = sarama.NewClusterAdmin(servers, since23(newConfig())); err != nil {
+		return err
+	}
+	if client == nil {
+		client, err = sarama.NewClient(servers, newConfig())
+	}
+	return err
+}
+
+func hello(asked worker.Asked) (any, error) {
+	servers, login = strings.Split(asked.Servers, ","), asked.Login
+	if err := reconnect(); err != nil {
 		return nil, err
 	}
 	return map[string]any{"client": "sarama", "version": worker.Version("github.com/IBM/sarama")}, nil
@@ -227,6 +238,9 @@ func main() {
 	}
 	for name, call := range administration {
 		calls["admin_"+name] = func(asked worker.Asked) (any, error) {
+			if err := reconnect(); err != nil {
+				return nil, err
+			}
 			found, err := call(asked)
 			return found, kafkas(err)
 		}
