@@ -33,8 +33,10 @@ def _any_acks(leader: PartitionLeader) -> bool:
     return True
 
 
-def _to_log_end(replica: Replica, asked: Any, leader: PartitionLeader, max_bytes: int, limit: Offset) -> Any:
-    return read_checked(replica, asked, leader, max_bytes, leader.log_end)
+def _to_log_end(
+    replica: Replica, asked: Any, leader: PartitionLeader, max_bytes: int, limit: Offset, *more: Any
+) -> Any:
+    return read_checked(replica, asked, leader, max_bytes, leader.log_end, *more)
 
 
 def _to_high_watermark(replica: Replica, state: Any, *, follow: Any = Replica.follow) -> None:
