@@ -78,7 +78,7 @@ def test_files_are_copied_through_a_topic_though_the_process_dies(
             wait_for(copy, text)
         finally:
             process.send_signal(signal.SIGTERM if number else signal.SIGKILL)
-            process.wait(30)
+            process.communicate(timeout=30)
 
 
 def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster, configuration: Path) -> None:

@@ -155,7 +155,8 @@ def test_a_killed_worker_starts_again_and_none_survives_the_command(servers: Loc
     finally:
         started.kill()
         started.wait(30)
-    started.stderr.read()  # it ends when the last worker does
+    with started.stderr:
+        started.stderr.read()  # it ends when the last worker does
 
 
 def test_a_worker_that_fails_ends_the_command(servers: LocalCluster, tmp_path: Path) -> None:
