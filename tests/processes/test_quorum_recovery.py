@@ -113,6 +113,7 @@ async def test_the_node_that_is_left_begins_a_new_quorum_and_keeps_every_record(
                 await producer.send(TOPIC, b"after")
 
 
+@pytest.mark.slow
 async def test_old_nodes_that_return_follow_the_new_quorum(tmp_path):
     secret = tmp_path / "cluster.key"
     secret.write_text("a secret of the cluster")

@@ -175,6 +175,7 @@ def test_closing_the_terminal_drains_a_single_node(tmp_path: Path) -> None:
         assert node.returncode == 0
 
 
+@pytest.mark.slow
 def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_says_how_to_start_them(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path))
     with wiped(tmp_path):
