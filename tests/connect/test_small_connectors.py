@@ -50,7 +50,8 @@ class People(Sink):
             )
 
     async def close(self):
-        await self.db.close()
+        if hasattr(self, "db"):  # open may have been cancelled
+            await self.db.close()
 
 
 @limited
