@@ -52,13 +52,16 @@ def _check_place(batch: RecordBatch, expected: Offset, cleaned_to: Offset, epoch
         raise CorruptBatch(f"the batch at offset {batch.base_offset} has epoch {batch.leader_epoch}, not {epoch}")
 
 
-def check_read(data: Buffer, offset: Offset, epochs: LeaderEpochCache) -> None:
-    """Check data that the log returned for a read at ``offset``, as a follower checks it. Raises CorruptBatch."""
+def check_read(data: Buffer, offset: Offset, epochs: LeaderEpochCache, *, gaps: bool = False) -> None:
+    """Check data that the log returned for a read at ``offset``, as a follower checks it. Raises CorruptBatch.
+
+    With ``gaps``, compaction may have removed the batch that had this offset.
+    """
     try:
         batches = validated_from_leader(data, _NOWHERE, None)
     except UnexpectedOffset as error:
         raise CorruptBatch(str(error)) from error
-    if batches and not batches[0].base_offset <= offset <= batches[0].last_offset:
+    if batches and (offset > batches[0].last_offset or (offset < batches[0].base_offset and not gaps)):
         raise CorruptBatch(f"a read at offset {offset} returned the batch at offset {batches[0].base_offset}")
     for batch in batches:
         _check_place(batch, batch.base_offset, _NOWHERE, epochs)

@@ -147,7 +147,7 @@ class LogView:
         headers = (
             batch
             for segment in self._segments.from_offset(offset)
-            for _, batch in segment.scan(segment.position_of(offset))
+            for _, batch in segment.scan(segment.position_of(max(offset, segment.base_offset)))
         )
         found = offset
         try:

@@ -4,8 +4,10 @@ import pytest
 
 from ottla.log.batch.rebuilding import rebuilt
 from ottla.log.batch.records import RecordBatch, batches_in
+from ottla.log.cleaning.scrub import check_read
 from ottla.log.config import LogConfig
 from ottla.log.environment.file_piece import content_bytes
+from ottla.log.errors import CorruptBatch
 from ottla.log.partition.partition_log import PartitionLog
 
 from ...simulation.crashing_storage import CrashingStorage
@@ -28,6 +30,7 @@ def log(request):
         data = batch(2, base_offset=2 * number, epoch=0)
         log.append_as_follower(data if kind == "r" else rebuilt(RecordBatch.parse(data), b"", ()))
     assert log.segment_count > 3
+    log._segments.roll()  # the active segment is empty
     if request.param == "opened again":
         log.close()
         log = opened()
@@ -52,3 +55,11 @@ def test_the_last_empty_batch_below_the_limit_lets_the_reader_advance(log, max_b
     assert read(log, 8, max_bytes, 22) == [(10, 0)]
     assert read(log, 28, max_bytes, log.log_end_offset) == [(15, 0)]
     assert read(log, 22, max_bytes, 22) == []
+
+
+def test_a_read_that_begins_in_a_gap_is_damage_only_in_a_log_without_gaps(log):
+    later = log.read(6, 1, log.log_end_offset)
+    check_read(later, 3, log.epochs, gaps=True)
+    for offset, gaps in (3, False), (8, True):
+        with pytest.raises(CorruptBatch):
+            check_read(later, offset, log.epochs, gaps=gaps)
