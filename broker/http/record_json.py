@@ -160,7 +160,7 @@ def _show(data: bytes | None, kind: Kind | None) -> dict[str, Any] | None:
         return None
     if isinstance(data, Beginning):
         return _show_text(data, kind) | {"size": data.size}
-    if kind in (None, "JSON") and _is_json(data):
+    if kind in (None, "JSON") and _is_json(data) and data.strip() != b"null":  # null as data means a tombstone
         return {"type": "JSON", "data": msgspec.Raw(msgspec.json.format(data, indent=-1))}
     return _show_text(data, kind)
 
