@@ -4,6 +4,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING
 
+import structlog
+
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import TopicId
 from ottla.protocol.backup.requests import BackupRequest
@@ -92,6 +94,8 @@ from .usual_produce import begin_usual
 
 if TYPE_CHECKING:
     from ..observability.client_metrics import ClientMetrics
+
+log = structlog.get_logger(__name__)
 
 Answer = tuple[Response, Sequence[Content]]
 _SIZE = itemgetter(-1)  # the size is the last field of a Found
@@ -223,6 +227,15 @@ class Api:
             return await pending.response(self._deadlines)
         finally:
             self._metrics.answered("produce", self._manager.clock.monotonic() - started_s)
+
+    def note_unacknowledged(self, source: BatchSource, response: ProduceResponse) -> None:
+        """Count the refused batches of a request with acks=0, and log the first one of each connection."""
+        for result in response.partitions:
+            if result.error:
+                self._metrics.request_errors.labels(error=result.error.name).inc()
+                if not source.has_dropped:
+                    source.has_dropped = True
+                    log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
 
     def read_usual(
         self, topic_id: TopicId, wanted: Iterable[Wanted], max_bytes: int, min_bytes: int, committed: bool

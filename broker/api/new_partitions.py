@@ -61,6 +61,19 @@ class NewPartitions:
         """Wait until this broker knows the partitions that a read names."""
         await self._wait_until_known(partitions, READ_WAIT_S)
 
+    def missing(self, partitions: Iterable[OfPartition]) -> list[TopicIdPartition]:
+        """Return those partitions of which this broker has no replica yet."""
+        keys = (TopicIdPartition(each.topic_id, each.partition) for each in partitions)
+        return [key for key in keys if key not in self._manager.replicas]
+
+    async def wait_by_id(self, keys: Sequence[TopicIdPartition]) -> None:
+        """Do the same as ``wait`` for partitions that are named by their topics' ids."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                while any(self._manager.image.partition(*key) is None for key in keys):
+                    await self._next_change()
+        await self._until_open(keys)
+
     async def wait_for_logs(self, partitions: Iterable[OfPartition]) -> bool:
         """Wait for the logs of those partitions that this broker is about to lead. Returns whether there were any."""
         keys = (TopicIdPartition(each.topic_id, each.partition) for each in partitions)
@@ -77,9 +90,12 @@ class NewPartitions:
 
     async def _until_known(self, name: str, partition: int) -> None:
         while (topic := self._manager.image.topics.get(name)) is None or partition >= len(topic.partitions):
-            if self._changed is None:
-                self._changed = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._changed)  # others may wait for it too
+            await self._next_change()
+
+    async def _next_change(self) -> None:
+        if self._changed is None:
+            self._changed = asyncio.get_running_loop().create_future()
+        await asyncio.shield(self._changed)  # others may wait for it too
 
     async def _until_open(self, keys: Iterable[TopicIdPartition]) -> None:
         with contextlib.suppress(TimeoutError):

@@ -33,12 +33,13 @@ FAULTY_CLIENTS_MAX = 10_000
 class BatchSource:
     """A connection that sends batches."""
 
-    __slots__ = ("batches", "client_id", "host")
+    __slots__ = ("batches", "client_id", "has_dropped", "host")
 
     def __init__(self, host: str = "", client_id: str = "") -> None:
         self.host = host
         self.client_id = client_id
         self.batches = 0  # the number that the sampler has seen
+        self.has_dropped = False  # a batch with acks=0 was refused
 
 
 class RecordSampler:

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import structlog
 
 from ottla.log.errors import LogError
+from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
 from ottla.protocol.records import ACKS_NONE, ErrorResponse, FetchRequest, ProduceRequest, ProduceResponse
@@ -35,6 +36,9 @@ from ..security.audit import acting
 from .inflight import InflightBudget as InflightBudget, StreamBudget
 
 log = structlog.get_logger(__name__)
+
+AWAITED_MAX = 20_000
+"""Limit of the new partitions that one stream waits for in its life."""
 
 STREAM_PATH = "/v1/stream"
 UNREAD_S_MAX = 2.0
@@ -99,6 +103,9 @@ class DataStream:
         self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
         self._waiting: asyncio.Task[None] | None = None  # until there is room; meanwhile the stream is not read
         self._refused: ErrorResponse | None = None  # the last answer
+        # A request with acks=0 that waits for new partitions, since its client would not send it again.
+        self._postponed: tuple[list[TopicIdPartition], Callable[[], None]] | None = None
+        self._awaited: set[TopicIdPartition] = set()  # each is waited for once, because it may have been deleted
         self._finished = False
         self._over = asyncio.Event()
         self._is_over = False  # a copy of ``_over`` that is faster to read
@@ -149,13 +156,17 @@ class DataStream:
                 self.end(str(error))
                 return
             self._answer_later(error.correlation_id, _refusal(str(error)), len(message))
-        if self._own.full or self._total.full or self._pause_s or not self._disk.has_room:
+        if self._own.full or self._total.full or self._pause_s or not self._disk.has_room or self._postponed:
             self._stream.pause()
             self._waiting = asyncio.create_task(self._go_on())
 
     async def _go_on(self) -> None:
         """Read from the stream again once there is room."""
         try:
+            if self._postponed is not None:
+                (keys, begin), self._postponed = self._postponed, None
+                await self._api.new_partitions.wait_by_id(keys)
+                begin()
             pause_s, self._pause_s = self._pause_s, 0.0
             await asyncio.sleep(pause_s)
             await self._own.wait()
@@ -177,6 +188,9 @@ class DataStream:
             batches = [body]
         else:
             batches = split_batches(body, [target.size for target in targets])
+        if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
+            self._postponed = keys, partial(self._begin_produce, correlation_id, request, body, size)
+            return
         tell: Callable[[ProduceResponse], None] = partial(self._produced, self.requests)
         if checks is not None and (mode := checks.caller.mode) != "open":
             if mode == "trial":
@@ -197,7 +211,7 @@ class DataStream:
         wait_s = self._quota.produced(size, time.thread_time() - started_s) if has_quota else 0.0
         if request.acks == ACKS_NONE:
             self._pause_s = min(wait_s, UNREAD_S_MAX)
-            if pending.deferred:  # the batches count as bytes in flight until they are appended
+            if pending.deferred or pending.failed:  # the batches count as bytes in flight until they are appended
                 self._producing[self.requests] = pending, correlation_id, size, size
                 self._own.take(size)
                 self._total.take(size)
@@ -225,6 +239,14 @@ class DataStream:
 
     def _appended(self, number: int, response: ProduceResponse) -> None:
         self._give_back(*self._producing.pop(number)[2:])
+        self._api.note_unacknowledged(self._source, response)
+
+    def _new_partitions(self, request: ProduceRequest) -> list[TopicIdPartition]:
+        keys = [key for key in self._api.new_partitions.missing(request.partitions) if key not in self._awaited]
+        if len(self._awaited) + len(keys) > AWAITED_MAX:
+            return []
+        self._awaited.update(keys)
+        return keys
 
     def _produced(self, number: int, response: ProduceResponse) -> None:
         _, correlation_id, size, total = self._producing.pop(number)

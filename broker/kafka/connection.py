@@ -29,6 +29,7 @@ from .codec.frames import SMALLEST_REQUEST, FrameReader, SpokeHttp
 from .codec.header import Header, read_header
 from .codec.wire import Malformed
 from .limits import Limits
+from .produce import is_unacknowledged
 from .responses import ResponseWriter
 from .versions import OF_LOGINS, ApiKey
 
@@ -37,6 +38,8 @@ log = structlog.get_logger(__name__)
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""
 _PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
+_orphans: set[asyncio.Task[None]] = set()
+"""The tasks that append the last batches of closed connections. The event loop keeps no reference to them."""
 _NO_FRAME = memoryview(b"")
 BARE_TOKEN = Header(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
@@ -106,6 +109,10 @@ class _Request:
         self.usual: BegunProduce | None = None  # only the short path sets this field and the next one
         self.parts: Parts | None = None  # the response, once it is known
 
+    @property
+    def is_unacknowledged(self) -> bool:
+        return self.usual is None and is_unacknowledged(self.header, self.frame)
+
 
 class Connection(asyncio.BufferedProtocol):
     """One client's connection. The listener closes it at ``deadline_s``, which every request moves."""
@@ -151,6 +158,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Release everything that belongs to the connection."""
+        if not self._closing:
+            self._keep_unacknowledged()
         self._closing = True
         self._door.closed(self)
         self._hold(0)
@@ -161,6 +170,29 @@ class Connection(asyncio.BufferedProtocol):
                 task.cancel()
         if self._serving is None:
             self._drop_queue()  # otherwise _served does this, since the task may end before its first step
+
+    def _keep_unacknowledged(self) -> None:
+        """Go on with the requests with acks=0 that wait, because their client has closed and takes them as stored."""
+        kept = [each for each in self._queue if each.is_unacknowledged]
+        requests = [_Request(each.header, each.frame) for each in kept]
+        for old, new in zip(kept, requests, strict=True):
+            new.begun, new.answer, old.answer = old.begun, old.answer, None
+            self._door.taken(new.size)
+        if requests:
+            task = self._loop.create_task(self._append_unacknowledged(requests))
+            _orphans.add(task)
+            task.add_done_callback(_orphans.discard)
+
+    async def _append_unacknowledged(self, requests: list[_Request]) -> None:
+        for request in requests:
+            with contextlib.suppress(Hangup, Malformed):  # there is no connection to close; refusals are counted
+                try:
+                    if not request.begun:
+                        self._begin_produce(request)
+                    if request.answer is not None:
+                        await request.answer
+                finally:
+                    self._door.given(request.size)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -299,15 +331,17 @@ class Connection(asyncio.BufferedProtocol):
     def _begin_produces(self) -> None:
         """Start the produce requests at the front of the queue, up to the limit of unanswered requests."""
         for request in islice(self._queue, self._limits.requests):
+            if request.is_pipelined and not request.begun:
+                self._begin_produce(request)
             if not request.is_pipelined:
                 return
-            if not request.begun:
-                request.begun = True
-                try:
-                    request.answer = self._door.begin_produce(self.caller, request.header, request.frame)
-                except Postponed as postponed:  # no later batch may overtake this one
-                    request.is_pipelined, request.answer = False, postponed.answer
-                    return
+
+    def _begin_produce(self, request: _Request) -> None:
+        request.begun = True
+        try:
+            request.answer = self._door.begin_produce(self.caller, request.header, request.frame)
+        except Postponed as postponed:  # no later batch may overtake this one
+            request.is_pipelined, request.answer = False, postponed.answer
 
     async def _serve(self) -> None:
         """Answer requests until the queue is empty, or the client does not read."""
@@ -345,6 +379,9 @@ class Connection(asyncio.BufferedProtocol):
 
     async def _answer(self, request: _Request) -> Parts | None:
         if request.begun:
+            if request.answer is not None and request.is_unacknowledged:
+                request.answer = asyncio.ensure_future(request.answer)
+                return await asyncio.shield(request.answer)  # it goes on if the client closes the connection
             return None if request.answer is None else await request.answer
         return await self._door.answer(self.caller, request.header, request.frame)
 
@@ -366,6 +403,8 @@ class Connection(asyncio.BufferedProtocol):
                 request.usual.forget()
             elif isinstance(request.answer, Coroutine):
                 request.answer.close()
+            elif isinstance(request.answer, asyncio.Future):
+                request.answer.cancel()
 
     # --- flow control ------------------------------------------------------------------------------------------------
 

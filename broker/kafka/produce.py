@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResult
+from ottla.protocol.records import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.raft.metadata.security.quotas import PRODUCE
 
 from ..api.produce import PendingProduce
@@ -25,7 +25,7 @@ from .codec.header import Header, response_header
 from .codec.leaders import current_leader, node_endpoints
 from .codec.oversized_produce import omitted_size
 from .codec.schema_reader import BoundedCursor
-from .codec.wire import INT32, INT64, NO_TAGS, count, nullable_string, string
+from .codec.wire import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string
 from .throttling import charge
 from .versions import JOINS_SINCE, SERVED, ApiKey
 from .view import BrokerView
@@ -44,7 +44,6 @@ ABORTABLE_SINCE = 11
 NO_TOPIC = TopicId("")
 _FLEXIBLE_SINCE = SERVED[ApiKey.PRODUCE].flexible
 _JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
-_UNACKNOWLEDGED_FAILED = "a Produce request with acks=0 failed"
 _ACKS_AND_TIMEOUT = struct.Struct(">hi")
 _RESULT = struct.Struct(">ihqqq")
 
@@ -88,8 +87,9 @@ def begin_produce(
 ) -> Awaitable[Parts | None] | None:
     """Append all batches that can be appended now, in order. Returns an awaitable for the response.
 
-    With acks=0 there is none. If a batch fails then, it raises Hangup: when the connection closes, the client looks
-    for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a new partition.
+    With acks=0 there is none. If a batch fails then, the awaitable raises Hangup: when the connection closes, the
+    client looks for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a new
+    partition.
     """
     asked = decode_produce(frame, header.body_at, header.version)
     pause_ms = charge(view, caller, PRODUCE, len(frame)) if view.api.meter.is_set else 0
@@ -114,16 +114,32 @@ def begin_produce(
             raise Postponed(_answer_late(view, caller, header, asked, refused, pending, pause_ms, named, late))
     if asked.acks != ACKS_NONE:
         return _answer(view, caller, header, asked, refused, pending, pause_ms)
-    if refused or pending.failed:
-        raise Hangup(_UNACKNOWLEDGED_FAILED)
-    return _finish_unacknowledged(view, pending) if pending.deferred else None
+    if refused or pending.failed or pending.deferred:
+        return _finish_unacknowledged(view, caller, refused, pending)
+    return None
 
 
-async def _finish_unacknowledged(view: BrokerView, pending: BegunProduce) -> None:
+def is_unacknowledged(header: Header, frame: memoryview) -> bool:
+    """Return whether this is a Produce request with acks=0."""
+    if header.key is not ApiKey.PRODUCE or header.version < OLDEST:
+        return False
+    cursor = BoundedCursor(frame, header.body_at)
+    try:
+        cursor.string(header.version >= _FLEXIBLE_SINCE)
+        return bool(cursor.fields(_ACKS_AND_TIMEOUT)[0] == ACKS_NONE)
+    except Malformed:
+        return False
+
+
+async def _finish_unacknowledged(
+    view: BrokerView, caller: Caller, refused: dict[int, tuple[ErrorCode, str]], pending: BegunProduce
+) -> None:
     """Wait until the batches of a request with acks=0 are appended. Meanwhile they count as bytes in flight."""
-    await view.api.finish_produce(pending)
-    if pending.failed:
-        raise Hangup(_UNACKNOWLEDGED_FAILED)
+    response = await view.api.finish_produce(pending)
+    if refused or pending.failed:
+        early = (ProduceResult(NO_TOPIC, -1, error, message=message) for error, message in refused.values())
+        view.api.note_unacknowledged(caller, ProduceResponse((*early, *response.partitions)))
+        raise Hangup("a Produce request with acks=0 failed")
 
 
 async def _answer_late(
@@ -143,9 +159,7 @@ async def _answer_late(
     pending.append_again([_records(named[index]) for index in late], late, tuple(_target(topics, n) for n in named))
     if asked.acks != ACKS_NONE:
         return await _answer(view, caller, header, asked, refused, pending, pause_ms)
-    if refused:
-        raise Hangup(_UNACKNOWLEDGED_FAILED)
-    await _finish_unacknowledged(view, pending)
+    await _finish_unacknowledged(view, caller, refused, pending)
     return None
 
 

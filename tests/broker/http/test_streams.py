@@ -54,6 +54,7 @@ class FakeApi:
         self.begun: asyncio.Queue[object] = asyncio.Queue()
         self.gates: list[asyncio.Future] = []
         self.meter = Meter()
+        self.new_partitions = SimpleNamespace(missing=lambda partitions: [])
 
     def begin(self, request, body, *, packed):
         split_batches(body, ())
@@ -62,7 +63,7 @@ class FakeApi:
     def begin_produce(self, request, batches, source):
         if request.acks == 0:
             self.begun.put_nowait(request)
-            return SimpleNamespace(deferred=0)
+            return SimpleNamespace(deferred=0, failed=False)
         return FakeProduce(self._begun(request))
 
     def when_produced(self, pending, tell):

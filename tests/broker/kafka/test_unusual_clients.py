@@ -1,6 +1,8 @@
 """What old and unusual clients send to a real node. tests/compatibility/differential has Kafka judge the same."""
 
+import json
 import time
+import urllib.request
 from contextlib import closing
 
 import pytest
@@ -158,6 +160,31 @@ def test_a_new_partition_can_be_read_at_once(broker, topic):
     for _ in range(5):
         assert offset_at(broker, topic(), -1) == (0, 0)
         assert fetch(broker, topic()) == []
+
+
+def test_records_with_acks_0_for_a_new_partition_are_stored_though_the_client_closes(node, broker, topic):
+    for _ in range(3):
+        with closing(Broker(node.kafka_servers[0])) as producer:
+            assert producer.ask(ApiKey.METADATA, 1, {"topics": []}) != CLOSED
+            request = produce_request(name := topic(), Batch([Record(NOW_MS)]).encode(), acks=0)
+            for _ in range(3):
+                producer.send(ApiKey.PRODUCE, 9, request)
+        assert fetch(broker, name, min_bytes=200, max_wait=60_000) == [0, 1, 2]
+
+
+def test_the_sdk_loses_no_record_with_acks_0_for_a_new_partition(node, broker):
+    with sync.connect(node.servers) as client:
+        for number in range(5):
+            with client.producer(acks=0) as producer:
+                client.admin.create_topic(name := f"unacknowledged-{number}", partitions=1)
+                producer.send(name, b"v")
+            assert fetch(broker, name, version=12, min_bytes=1, max_wait=60_000) == [0]
+
+
+def test_http_shows_the_text_null_as_no_tombstone(node, broker, topic):
+    produce(broker, name := topic(), Batch([Record(NOW_MS, value=b"null")]))
+    with urllib.request.urlopen(f"http://{node.servers[0]}/v1/topics/{name}/records") as response:
+        assert json.load(response)[0]["value"] == {"type": "STRING", "data": "null"}
 
 
 def test_negative_offsets_are_read_back_and_count_as_none_elsewhere(node, broker, topic):
