@@ -1,5 +1,6 @@
 """Requests to the schema registry, which every node answers."""
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any
 
@@ -44,7 +45,9 @@ class SchemaInvalid(SchemaRefused):
 
 
 _KINDS = {404: SchemaNotFound, 409: SchemaIncompatible}
-INVALID = 42201
+INVALID, UNAVAILABLE = 42201, 50004
+FAILOVER_S, FAILOVER_PAUSE_S = 10.0, 0.1
+"""A request is repeated for so long while the registry changes its leader. A repeated DELETE could delete more."""
 
 
 async def ask_registry(
@@ -56,6 +59,17 @@ async def ask_registry(
     """
     data = b"" if body is None else msgspec.json.encode(body)
     request = SchemasRequest(method, path, dict(query or {}), data)
+    until_s = cluster.clock.monotonic() + FAILOVER_S
+    while True:
+        try:
+            return await _ask_once(cluster, request)
+        except SchemaRefused as refused:
+            if refused.number != UNAVAILABLE or method == "DELETE" or cluster.clock.monotonic() >= until_s:
+                raise
+        await asyncio.sleep(FAILOVER_PAUSE_S)
+
+
+async def _ask_once(cluster: Cluster, request: SchemasRequest) -> Any:
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
     if isinstance(response, ErrorResponse):
         raise error_for(response.error, response.message)
