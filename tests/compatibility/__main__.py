@@ -25,8 +25,14 @@ CACHE = Path.home() / ".cache" / "ottla-compatibility"
 CASES = sorted(str(path) for path in Path(__file__).parent.glob("test_*.py") if "kafka_reads" not in path.name)
 SELECTION = (
     "test_records.py::test_produce_and_consume_with_every_codec",
+    "test_records.py::test_low_level_interfaces_write_and_read",
+    "test_compacted.py",
+    "test_groups.py::test_a_group_reads_commits_and_goes_on_where_it_was",
     "test_groups.py::test_a_group_is_listed_described_and_deleted",
+    "test_groups.py::test_a_group_is_reset_by_a_negative_commit",
     "test_transactions.py::test_readers_get_what_is_committed",
+    "test_transactions.py::test_offsets_count_with_the_records",
+    "test_admin.py::test_a_topic_is_made_described_grown_and_deleted",
     "test_admin.py::test_offsets_are_found_by_time_to_the_record",
 )
 """The cases of ``--ci``. None of them kills a node: how soon a client recovers from that is up to the client."""
