@@ -69,13 +69,23 @@ FEATURES: Mapping[str, Mapping[str, str]] = {
 HEAD = """# Kafka clients that were tested
 
 `python -m tests.compatibility` runs unmodified Kafka clients against three Ottla nodes and writes this page.
-[Kafka clients](kafka.md) has what Ottla supports.
+[Kafka clients](kafka.md) has what Ottla supports, and the differences that `tests/compatibility/differential` finds: it
+sends the same generated requests to Ottla and to Apache Kafka, and compares the responses.
 
 The clients named above a list pass its cases, unless a case says otherwise. Other clients have no such function.
 A name without a version means all releases in this table.
 """
 
-NOTES = """## kafkajs after a broker dies
+NOTES = """## Faults of clients that also show with Apache Kafka
+
+- franz-go 1.15.4, sarama 1.42.1 and kafka-go 0.4.47, built with pierrec/lz4 4.1.19, stop at an lz4 batch of aiokafka
+  0.14.0.
+- A transaction of kafka-python 3.0.12 or aiokafka 0.10.0 may hang after its coordinator was killed.
+- franz-go 1.15.4 and sarama 1.42.1 do not repeat InitProducerId after `CONCURRENT_TRANSACTIONS`. The admin clients of
+  sarama 1.42.1 and kafka-python 2.0.2 fail on a connection that the broker has closed. The test programs retry the
+  former, and use a new admin client for each call.
+
+## kafkajs after a broker dies
 
 If a group's coordinator dies, kafkajs keeps sending heartbeats to the dead broker, also with Apache Kafka. It looks for
 the new coordinator only after `retry.retries` failures, each of which can take `maxWaitTimeInMs` (5 s by default).
@@ -97,7 +107,9 @@ def read_rows(results: Path) -> list[Row]:
 
 def name_of(row: Row) -> str:
     """Return the name of a case with its client and parameters."""
-    return " ".join([row["case"], row.get("client") or row["reader"], *row.get("params", {}).values()])
+    if row["case"] == "cross":
+        return f"cross {row['reader']} {row['codec']}"
+    return " ".join([row["case"], row["client"], *row["params"].values()])
 
 
 def tally(rows: Iterable[Row]) -> dict[str, Any]:
@@ -239,9 +251,15 @@ def _cross(rows: list[Row], clients: Mapping[str, str]) -> str:
         f"Codecs: {', '.join(every)}.",
         *(f"{writer} writes only: {', '.join(some)}." for writer, some in codecs.items() if len(some) < len(every)),
     ]
-    if failed := [[row["writer"], row["reader"], row["codec"]] for row in rows if row["outcome"] != "passed"]:
-        return "\n".join([*parts, "These pairs failed:\n", _table(["written by", "read by", "codec"], failed)])
-    return "\n".join([*parts, "Every key, value, header and timestamp arrived unchanged.\n"])
+    failed = {name_of(row): row for row in rows if row["outcome"] != "passed"}
+    if not failed:
+        return "\n".join([*parts, "Every key, value, header and timestamp arrived unchanged.\n"])
+    lines = [
+        [row["reader"], row["codec"], "fails too" if name in failed_with_kafka() else "**passes**"]
+        for name, row in failed.items()
+    ]
+    but = "Every key, value, header and timestamp arrived unchanged, but these readers did not get all records:\n"
+    return "\n".join([*parts, but, _table(["reader", "codec", "with Apache Kafka"], lines)])
 
 
 def _apps(rows: list[Row]) -> str:

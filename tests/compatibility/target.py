@@ -104,6 +104,11 @@ class OurTarget(Target):
         self.servers = cluster.kafka_servers
         with sync.connect(cluster.servers) as client:  # as in Apache Kafka's settings: cases write old timestamps
             client.admin.alter_broker_config(None, {"log.retention.ms": -1})
+        # A node loads most handlers for its first request. On a busy machine that would use up a client's timeout.
+        first = request_class(ApiKey.DESCRIBE_CLUSTER, 0)(include_cluster_authorized_operations=False)
+        for server in self.servers.split(","):
+            with Raw(server) as connection:
+                connection.ask(first)
 
     def leader(self, topic: str) -> int:
         alive = [node.address for node in self.cluster if node.running]

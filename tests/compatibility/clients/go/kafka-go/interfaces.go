@@ -92,18 +92,18 @@ func readWithConn(ctx context.Context, asked worker.Asked, partition int, delive
 	return ctx.Err()
 }
 
-func readWithClient(ctx context.Context, asked worker.Asked, partition int, deliver func(kafka.Message)) error {
-	_, err := withClient(func(client *kafka.Client) (any, error) {
+func readWithClient(client *kafka.Client) partitionReader {
+	return func(ctx context.Context, asked worker.Asked, partition int, deliver func(kafka.Message)) error {
 		request := kafka.FetchRequest{
 			Topic: asked.Topic, Partition: partition, MinBytes: 1, MaxBytes: bytesMax, MaxWait: maxWait,
 		}
 		for {
 			response, err := client.Fetch(ctx, &request)
 			if err != nil {
-				return nil, err
+				return err
 			}
 			if response.Error != nil {
-				return nil, response.Error
+				return response.Error
 			}
 			from := request.Offset
 			for {
@@ -112,7 +112,7 @@ func readWithClient(ctx context.Context, asked worker.Asked, partition int, deli
 					break
 				}
 				if err != nil {
-					return nil, err
+					return err
 				}
 				if message.Offset >= request.Offset { // a response begins with a whole batch
 					request.Offset = message.Offset + 1
@@ -123,8 +123,7 @@ func readWithClient(ctx context.Context, asked worker.Asked, partition int, deli
 				request.Offset++ // compaction has removed the end of a batch, and Client does not tell a batch's last offset
 			}
 		}
-	})
-	return err
+	}
 }
 
 func nextMessage(response *kafka.FetchResponse) (kafka.Message, error) {

@@ -24,8 +24,9 @@ var (
 )
 
 const (
-	bytesMax = 20_000_000
-	maxWait  = 500 * time.Millisecond // closing a Reader waits for its fetch
+	readersMax = 100 // each Reader asks for the metadata of the whole topic
+	bytesMax   = 20_000_000
+	maxWait    = 500 * time.Millisecond // closing a Reader waits for its fetch
 )
 
 func kafkas(err error) error {
@@ -145,7 +146,14 @@ func consume(ctx context.Context, asked worker.Asked) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	read := map[string]partitionReader{"": readWithReader, "Conn": readWithConn, "Client": readWithClient}[asked.Interface]
+	transport := newTransport()
+	defer transport.CloseIdleConnections()
+	read := readWithReader
+	if asked.Interface == "Conn" {
+		read = readWithConn
+	} else if asked.Interface == "Client" || len(partitions) > readersMax {
+		read = readWithClient(&kafka.Client{Addr: kafka.TCP(servers...), Transport: transport})
+	}
 	reading, stop := context.WithTimeout(context.Background(), asked.Timeout())
 	queue, failures := make(chan kafka.Message), make(chan error, len(partitions))
 	var readers sync.WaitGroup
