@@ -104,3 +104,6 @@ def config_row(entry: "ConfigEntry") -> dict[str, Any]:
 def _tell(changes: Mapping[str, str | None], what: str, dry_run: bool) -> None:
     said = ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in changes.items())
     talk(f"{'Would change' if dry_run else 'Changed'} the settings of {what}: {said}.")
+    for key in ("cleanup.policy", "log.cleanup.policy"):
+        if changes.get(key, "") is None:
+            talk(f"{key} returns to its default, which may delete old records. For the empty policy, give '{key}= '.")
