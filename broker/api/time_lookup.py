@@ -45,14 +45,36 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
 
     Raises LogError.
     """
-    offset = replica.log.largest_timestamp_offset
-    if offset is None or not replica.log.log_start_offset <= offset < limit:
+    log = replica.log
+    offset = log.largest_timestamp_offset
+    if offset is None or offset >= limit:
         return None
-    batch = next(batches_in(replica.log.read(offset, 1, limit)), None)
-    if batch is None:
-        return None
-    start, newest = replica.log.log_start_offset, batch.max_timestamp
-    return await _search(batch, start, lambda record: record.timestamp_ms == newest, run_blocking)
+    batch = next(batches_in(log.read(offset, 1, limit)), None) if offset >= log.log_start_offset else None
+    if batch is None or batch.base_offset < log.log_start_offset:  # the record may have been deleted
+        newest_ms = await _largest_time_left(replica, limit, run_blocking)
+        return None if newest_ms < 0 else await first_at_time(replica, limit, newest_ms, run_blocking)
+    newest = batch.max_timestamp
+    return await _search(batch, log.log_start_offset, lambda record: record.timestamp_ms == newest, run_blocking)
+
+
+async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> int:
+    """Return the largest timestamp from the log start offset on, or -1. This reads the segment in which that is."""
+    log = replica.log
+    offset = log.log_start_offset
+    whole = [segment for segment in log.segments if segment.base_offset >= offset]
+    newest_ms = max((segment.largest_timestamp_ms or -1 for segment in whole), default=-1)
+    end = min(limit, whole[0].base_offset) if whole else limit
+    while offset < end and (data := log.read(offset, READ_BYTES, limit)):
+        for batch in batches_in(data):
+            if batch.base_offset >= offset:
+                newest_ms = max(newest_ms, batch.max_timestamp)
+            else:
+                records = await run_blocking(batch.records)
+                newest_ms = max([newest_ms, *(each.timestamp_ms for each in records if each.offset >= offset)])
+            offset = batch.next_offset
+        await asyncio.sleep(0)
+        offset = max(offset, log.log_start_offset)
+    return newest_ms
 
 
 async def _search(

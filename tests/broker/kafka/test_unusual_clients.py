@@ -187,6 +187,21 @@ def test_http_shows_the_text_null_as_no_tombstone(node, broker, topic):
         assert json.load(response)[0]["value"] == {"type": "STRING", "data": "null"}
 
 
+@pytest.mark.parametrize("layout", [(4,), (1, 1, 1, 1), (2, 2)])
+@pytest.mark.parametrize("segment_bytes", [100, 10_000])
+def test_the_largest_timestamp_is_that_of_the_records_that_are_left(broker, topic, layout, segment_bytes):
+    name, times = topic(segment_bytes=segment_bytes), iter((9000, 1000, 3000, 2000))
+    for count in layout:
+        assert not produce(broker, name, Batch([Record(NOW_MS + next(times), None) for _ in range(count)]))[
+            "error_code"
+        ]
+    for start, expected in (0, 0), (1, 2), (3, 3), (4, -1):
+        trim = [{"name": name, "partitions": [{"partition_index": 0, "offset": start}]}]
+        assert not any(errors_in(broker.ask(ApiKey.DELETE_RECORDS, 2, {"topics": trim, "timeout": 30_000})))
+        [found] = broker.ask(ApiKey.LIST_OFFSETS, 7, offsets_request(name, -3))["topics"][0]["partitions"]
+        assert (found["error_code"], found["offset"]) == (0, expected)
+
+
 def test_negative_offsets_are_read_back_and_count_as_none_elsewhere(node, broker, topic):
     name = topic(2)
     produce(broker, name, Batch([Record(NOW_MS)]))
