@@ -57,8 +57,8 @@ def test_the_last_commit_is_what_is_fetched_after_a_failover_too(here: World) ->
 def test_each_partition_has_its_own_outcome(here: World) -> None:
     assert commit(
         here,
-        CommitPartition("t", 0, 1, metadata="x" * 4_096),
-        CommitPartition("t", 1, 1, metadata="\u00e9" * 2_049),
+        CommitPartition("t", 0, 1, metadata="\u00e9" * 4_096),
+        CommitPartition("t", 1, 1, metadata="\U0001f600" * 2_049),
         CommitPartition("t", 3, 1),
         CommitPartition("nothing", 0, 1),
         CommitPartition("t", 2, 1, topic_id=topic_id("u")),
