@@ -19,7 +19,7 @@ from hypothesis import is_hypothesis_test
 
 TESTS = Path(__file__).parent
 TIERS = ("unit", "integration", "real_system", "nightly")
-REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential")
+REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential", TESTS / "upgrade")
 SEEDS_BY_DAY = 5
 """The values of a parameter ``seed`` that run by day, unless the test is marked ``by_day`` or needs a real system."""
 PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
