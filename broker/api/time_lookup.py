@@ -50,7 +50,7 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
     if offset is None or offset >= limit:
         return None
     batch = next(batches_in(log.read(offset, 1, limit)), None) if offset >= log.log_start_offset else None
-    if batch is None or batch.base_offset < log.log_start_offset:  # the record may have been deleted
+    if batch is None or not batch.record_count or batch.base_offset < log.log_start_offset:  # the record may be gone
         newest_ms = await _largest_time_left(replica, limit, run_blocking)
         return None if newest_ms < 0 else await first_at_time(replica, limit, newest_ms, run_blocking)
     newest = batch.max_timestamp
@@ -58,16 +58,19 @@ async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking
 
 
 async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> int:
-    """Return the largest timestamp from the log start offset on, or -1. This reads the segment in which that is."""
+    """Return the largest timestamp from the log start offset on, or -1.
+
+    This reads the segments whose indexes may have the times of removed records: the first one, and the compacted ones.
+    """
     log = replica.log
     offset = log.log_start_offset
-    whole = [segment for segment in log.segments if segment.base_offset >= offset]
+    whole = [segment for segment in log.segments if segment.base_offset >= max(offset, log.empty_batches_end)]
     newest_ms = max((segment.largest_timestamp_ms or -1 for segment in whole), default=-1)
     end = min(limit, whole[0].base_offset) if whole else limit
     while offset < end and (data := log.read(offset, READ_BYTES, limit)):
         for batch in batches_in(data):
             if batch.base_offset >= offset:
-                newest_ms = max(newest_ms, batch.max_timestamp)
+                newest_ms = max(newest_ms, batch.max_timestamp if batch.record_count else -1)
             else:
                 records = await run_blocking(batch.records)
                 newest_ms = max([newest_ms, *(each.timestamp_ms for each in records if each.offset >= offset)])

@@ -123,8 +123,8 @@ def test_limits_of_zero_return_the_first_batch(broker, topic, version):
 
 def test_a_fetch_passes_over_segments_that_compaction_has_emptied(node, broker, topic):
     name = topic(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0)
-    for key in b"aaaaaaab":  # a segment for each
-        produce(broker, name, Batch([Record(NOW_MS, bytes([key]), bytes(900))]))
+    for number, key in enumerate(b"aaaaaaab"):  # a segment for each
+        produce(broker, name, Batch([Record(NOW_MS - number, bytes([key]), bytes(900))]))
     with sync.connect(node.servers) as client, client.consumer(name) as consumer:
 
         def first_offset():
@@ -133,6 +133,8 @@ def test_a_fetch_passes_over_segments_that_compaction_has_emptied(node, broker, 
 
         until(first_offset, lambda offset: offset == 6)
     assert fetch(broker, name, 0, version=4) == fetch(broker, name, 0, version=13) == [6]
+    [newest] = broker.ask(ApiKey.LIST_OFFSETS, 7, offsets_request(name, -3))["topics"][0]["partitions"]
+    assert (newest["offset"], newest["timestamp"]) == (6, NOW_MS - 6)
 
 
 def test_min_bytes_counts_what_is_available(broker, topic):
