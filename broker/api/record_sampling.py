@@ -19,13 +19,13 @@ from ottla.log.batch.records import RecordBatch
 
 log = structlog.get_logger(__name__)
 
-FIRST_BATCHES = 8
+FIRST_BATCHES = 2
 SAMPLE_INTERVAL = 61
 """One in so many batches is validated. It is a prime, so that the sample does not always hit the same partition."""
 BUDGET_NS_PER_S = 10_000_000
-"""Estimated CPU time for the validation of further batches. Up to ten seconds' worth is saved for bursts."""
-BUDGET_NS_MAX = 10 * BUDGET_NS_PER_S
-BATCH_NS, RECORD_NS, COMPRESSED_BYTE_NS = 10_000, 600, 10
+"""Estimated CPU time for the validation of further batches. Up to a second's worth is saved for bursts."""
+BUDGET_NS_MAX = BUDGET_NS_PER_S
+BATCH_NS, RECORD_NS, BYTE_NS, COMPRESSED_BYTE_NS = 10_000, 700, 2, 20
 """The estimate. It is not measured at run time, so that a simulation makes the same choices in every run."""
 FAULTY_CLIENTS_MAX = 10_000
 
@@ -59,9 +59,8 @@ class RecordSampler:
             return True
         if self._faulty and (source.host, source.client_id) in self._faulty:
             return True
-        cost_ns = BATCH_NS + RECORD_NS * max(batch.record_count, 0)
-        if batch.attributes & CODEC_MASK:
-            cost_ns += COMPRESSED_BYTE_NS * batch.size_bytes
+        byte_ns = COMPRESSED_BYTE_NS if batch.attributes & CODEC_MASK else BYTE_NS
+        cost_ns = BATCH_NS + RECORD_NS * max(batch.record_count, 0) + byte_ns * batch.size_bytes
         if cost_ns > self._budget_ns:
             now_s = self._now_s()
             self._budget_ns = min(BUDGET_NS_MAX, self._budget_ns + (now_s - self._refilled_s) * BUDGET_NS_PER_S)

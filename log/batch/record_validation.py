@@ -129,6 +129,8 @@ def _walk(data: bytes, batch: RecordBatch, config: LogConfig, allowed: Timestamp
             time = data[position + 1]  # the byte before it has the record's attributes, all unused
             if time < 0x80:
                 position += 2
+            elif (more := data[position + 2]) < 0x80:
+                time, position = time & 0x7F | more << 7, position + 3
             else:
                 time, position = _zigzag(data, position + 1)
             offset = data[position]
