@@ -140,7 +140,12 @@ class Commits:
             ),
             group_instance_id=who.instance_id,
         )
-        response = await self._coordinator.ask(request, OffsetCommitResponse, timeout_s=ATTEMPT_S)
+        try:
+            response = await self._coordinator.ask(request, OffsetCommitResponse, timeout_s=ATTEMPT_S)
+        except asyncio.CancelledError:  # it may be stored or not, so the next commit must not leave these out
+            for key in places:
+                self.stored.pop(key, None)
+            raise
         self._check(response.error, response.message)
         failed = [result for result in response.partitions if result.error is not ErrorCode.NONE]
         for result in response.partitions:
