@@ -28,6 +28,7 @@ from .http.guard import note_speech
 from .http.logins.client_streams import ClientStreams
 from .http.logins.entrance import Entrance, current_caller
 from .http.logins.routes import CA_PATH, LOGIN_PATH, REGISTRY_PATH, REST, SCHEMA_METHODS, SCHEMA_PATHS
+from .http.measuring import measuring
 from .http.problem import problem, problems
 from .http.quotas import within_quota
 from .http.session import show_session
@@ -110,7 +111,12 @@ class HttpDoor:
 
     def _empty_app(self, listener: HttpListener) -> web.Application:
         return web.Application(
-            middlewares=[note_speech(lambda: listener.guard), problems, self._entrance.handle],
+            middlewares=[
+                measuring(self._metrics.by_request),
+                note_speech(lambda: listener.guard),
+                problems,
+                self._entrance.handle,
+            ],
             client_max_size=self._settings.frame_bytes_max,
         )
 

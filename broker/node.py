@@ -95,7 +95,7 @@ class Node:
         self.chance = chance or SystemChance()
         self.path = Path(settings.data)
         self.state = "starting"
-        self.metrics = Metrics()
+        self.metrics = Metrics(self.clock.monotonic, settings.request_slow_ms)
         self.port = 0
         self.schemas_port: int | None = None  # the second port, which has only the schema registry
         self.parts: Parts | None = None

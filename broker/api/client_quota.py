@@ -22,6 +22,7 @@ from ottla.protocol.records import (
 )
 from ottla.raft.metadata.security.quotas import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 
+from ..observability.request_metrics import waiting_as
 from ..quota.processor_time import ProcessorTime
 from ..security.caller import Caller
 from ..security.http_logins import BY_HTTP
@@ -70,7 +71,8 @@ class ClientQuota:
         if type(request) not in _OF_GROUPS:  # a member whose requests wait would lose its partitions
             wait_s = max(wait_s, self.use(REQUESTS, 0))
         if wait_s:
-            await asyncio.sleep(wait_s)
+            with waiting_as("throttle"):
+                await asyncio.sleep(wait_s)
         work = ProcessorTime(cast(Coroutine[Any, Any, Answer], begin()), time.thread_time)
         try:
             response, parts = await work

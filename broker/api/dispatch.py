@@ -149,6 +149,8 @@ class Api:
         self.queues = jobs.queues
         self._describe = describe
         self._metrics = metrics
+        self.request_metrics = metrics.by_request
+        self.request_metrics.topic_name = self._topic_name
         self._gate = BatchGate(
             manager.run_blocking,
             SchemaGate(lambda request: self.schemas(request), self.now_s),
@@ -168,8 +170,14 @@ class Api:
         ``packed`` is for a caller that only encodes the response; see ``MetadataApi.metadata``.
         """
         split_batches(body, ())
+        if isinstance(request, FetchRequest):
+            return self.fetch(request, self.polls)  # the listeners time Fetch and Produce
         name = type(request).__struct_config__.tag
         return self._timed(str(name), lambda: self._answer(request, packed))
+
+    def _topic_name(self, topic_id: TopicId) -> str | None:
+        topic = self._manager.image.topic_by_id(topic_id)
+        return None if topic is None else topic.name
 
     # --- Produce and Fetch: the hot paths ----------------------------------------------------------------------------
 
@@ -212,51 +220,30 @@ class Api:
 
     def when_produced(self, pending: BegunProduce, tell: Callable[[ProduceResponse], None]) -> None:
         """Call ``tell`` with the response once it is known; see ``BegunProduce.when_done``."""
-        started_s = self._manager.clock.monotonic()
+        pending.when_done(tell, self._deadlines)
 
-        def done(response: ProduceResponse) -> None:
-            self._metrics.answered("produce", self._manager.clock.monotonic() - started_s)
-            tell(response)
-
-        pending.when_done(done, self._deadlines)
-
-    async def finish_produce(self, pending: BegunProduce) -> ProduceResponse:
+    def finish_produce(self, pending: BegunProduce) -> Awaitable[ProduceResponse]:
         """Wait for the response of a produce request and return it."""
-        started_s = self._manager.clock.monotonic()
-        try:
-            return await pending.response(self._deadlines)
-        finally:
-            self._metrics.answered("produce", self._manager.clock.monotonic() - started_s)
+        return pending.response(self._deadlines)
 
     def note_unacknowledged(self, source: BatchSource, response: ProduceResponse) -> None:
-        """Count the refused batches of a request with acks=0, and log the first one of each connection."""
+        """Log the first refused batch of each connection with acks=0."""
         for result in response.partitions:
-            if result.error:
-                self._metrics.request_errors.labels(error=result.error.name).inc()
-                if not source.has_dropped:
-                    source.has_dropped = True
-                    log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
+            if result.error and not source.has_dropped:
+                source.has_dropped = True
+                log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
 
     def read_usual(
         self, topic_id: TopicId, wanted: Iterable[Wanted], max_bytes: int, min_bytes: int, committed: bool
     ) -> list[Found] | None:
         """Answer a usual fetch at once. Otherwise do nothing, and return None."""
-        started_s = self.now_s()
         found = read_usual(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)
         if found is not None:
             self._metrics.bytes_to_consumers += sum(map(_SIZE, found))
-            self._metrics.answered("fetch", self.now_s() - started_s)
         return found
 
     async def fetch(self, request: FetchRequest, polls: LongPolls) -> tuple[FetchResponse, Sequence[Content]]:
         """Return results and batches in the request's order. ``polls`` belongs to the listener."""
-        started_s = self._manager.clock.monotonic()
-        try:
-            return await self._fetch(request, polls)
-        finally:
-            self._metrics.answered("fetch", self._manager.clock.monotonic() - started_s)
-
-    async def _fetch(self, request: FetchRequest, polls: LongPolls) -> tuple[FetchResponse, Sequence[Content]]:
         response, parts = await fetch(self._manager, request, polls, self.new_partitions)
         self._metrics.bytes_to_consumers += sum(map(len, parts))
         return response, parts
@@ -264,8 +251,6 @@ class Api:
     # --- all requests ------------------------------------------------------------------------------------------------
 
     async def _answer(self, request: Request, packed: bool) -> Answer:
-        if isinstance(request, FetchRequest):
-            return await self._fetch(request, self.polls)
         if isinstance(request, MetadataRequest):
             return await self._metadata.metadata(request, packed=packed), []
         if isinstance(request, JobRequest):
@@ -348,7 +333,6 @@ class Api:
         try:
             return await answer()
         except Refused as refused:
-            self._metrics.request_errors.labels(error=refused.error.name).inc()
             return ErrorResponse(refused.error, str(refused)), []
         finally:
             self._metrics.answered(api, self._manager.clock.monotonic() - started_s)

@@ -17,6 +17,7 @@ from ottla.client.errors import OttlaError
 
 from .event_ids import PARTITIONS_MAX, id_of_positions, id_of_record
 from .logins.entrance import current_caller
+from .measuring import count_errors
 from .quotas import sending
 
 log = structlog.get_logger(__name__)
@@ -73,6 +74,7 @@ class EventStream:
             await self._write(f"retry: {NEVER_MS}\n\n".encode())
         except OttlaError as error:
             current_caller().note_refusal(error)
+            count_errors([error.code])
             await self._write(_event("error", {"code": error.code, "detail": str(error)}))
         except ReaderStalled:
             log.info("event stream closed: its reader accepts no data", peer=self._request.remote)

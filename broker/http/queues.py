@@ -23,6 +23,7 @@ from ottla.protocol.json_text import documents
 from ottla.protocol.text_files import read_text
 
 from .groups import takes_no_parameters
+from .measuring import count_errors
 from .problem import problem
 from .record_json import RECORDS_MAX, RecordBody, outgoing, show_record
 from .write_records import position, refuse_other_types
@@ -143,6 +144,7 @@ class QueuesDoor:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
         lost = await (await self._leases()).settle(request.match_info["topic"], request.match_info["group"], words)
+        count_errors(["INVALID_RECORD_STATE"] * len(lost))
         return _json({"lost": [str(lock) for lock in lost]})
 
     async def show(self, request: web.Request) -> web.Response:

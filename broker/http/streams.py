@@ -31,8 +31,11 @@ from ..api.record_sampling import BatchSource
 from ..api.security.checks import Checks
 from ..concurrency.watchdog import Watchdog
 from ..config import Settings
+from ..observability.request_contents import errors_in
+from ..observability.request_metrics import Timing
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.audit import acting
+from ..security.http_logins import BY_HTTP
 from .inflight import InflightBudget as InflightBudget, StreamBudget
 
 log = structlog.get_logger(__name__)
@@ -89,7 +92,11 @@ class DataStream:
         self._checks = checks  # None: the client may do everything
         peer = stream.transport.get_extra_info("peername")
         self._source = BatchSource(str(peer[0]) if peer else "", "ottla")
-        self._quota = ClientQuota(api, None if checks is None else checks.caller)
+        self._caller = caller = None if checks is None else checks.caller
+        self._quota = ClientQuota(api, caller)
+        is_node = caller is not None and caller.program == BY_HTTP
+        self._metrics = api.request_metrics.node if is_node else api.request_metrics.sdk
+        self._now_s = api.request_metrics.now_s
         self._late: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
         self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
         self._total = total
@@ -104,7 +111,7 @@ class DataStream:
         self._waiting: asyncio.Task[None] | None = None  # until there is room; meanwhile the stream is not read
         self._refused: ErrorResponse | None = None  # the last answer
         # A request with acks=0 that waits for new partitions, since its client would not send it again.
-        self._postponed: tuple[list[TopicIdPartition], Callable[[], None]] | None = None
+        self._postponed: tuple[list[TopicIdPartition], Timing, Callable[[], None]] | None = None
         self._awaited: set[TopicIdPartition] = set()  # each is waited for once, because it may have been deleted
         self._finished = False
         self._over = asyncio.Event()
@@ -127,8 +134,10 @@ class DataStream:
                 task.cancel()
             await asyncio.gather(*working, return_exceptions=True)
 
-    def end(self, why: str, error: ErrorCode = ErrorCode.INVALID_REQUEST) -> None:
-        """Tell the client why it is not served any more, and close the stream."""
+    def end(self, why: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
+        """Tell the client why it is not served any more, and close the stream. ``kind`` is the refused request's."""
+        if not self._is_over:
+            self._metrics[kind].count_errors([error])
         self._refused = ErrorResponse(error, why, "The node closes this stream. Open another one.")
         self._stop()
 
@@ -149,13 +158,15 @@ class DataStream:
         if self._is_over:
             return
         self.requests += 1
+        received_s = self._now_s()
         try:
-            self._begin(decode_request(message), len(message))
+            self._begin(decode_request(message), len(message), received_s)
         except BadFrame as error:
             if error.correlation_id is None:
                 self.end(str(error))
                 return
-            self._answer_later(error.correlation_id, _refusal(str(error)), len(message))
+            timing = Timing(self._metrics[None], self._caller, received_s)
+            self._answer_later(error.correlation_id, _refusal(str(error)), timing, len(message))
         if self._own.full or self._total.full or self._pause_s or not self._disk.has_room or self._postponed:
             self._stream.pause()
             self._waiting = asyncio.create_task(self._go_on())
@@ -164,8 +175,9 @@ class DataStream:
         """Read from the stream again once there is room."""
         try:
             if self._postponed is not None:
-                (keys, begin), self._postponed = self._postponed, None
+                (keys, timing, begin), self._postponed = self._postponed, None
                 await self._api.new_partitions.wait_by_id(keys)
+                timing.queue_s = self._now_s() - timing.received_s
                 begin()
             pause_s, self._pause_s = self._pause_s, 0.0
             await asyncio.sleep(pause_s)
@@ -182,23 +194,25 @@ class DataStream:
 
     # --- Produce: the hot path, which needs no task ----------------------------------------------------------------
 
-    def _begin_produce(self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int) -> None:
+    def _begin_produce(
+        self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int, timing: Timing
+    ) -> None:
         targets, checks = request.partitions, self._checks
         if len(targets) == 1 and targets[0].size == len(body):
             batches = [body]
         else:
             batches = split_batches(body, [target.size for target in targets])
         if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
-            self._postponed = keys, partial(self._begin_produce, correlation_id, request, body, size)
+            self._postponed = keys, timing, partial(self._begin_produce, correlation_id, request, body, size, timing)
             return
-        tell: Callable[[ProduceResponse], None] = partial(self._produced, self.requests)
+        tell: Callable[[ProduceResponse], None] = partial(self._produced, self.requests, timing)
         if checks is not None and (mode := checks.caller.mode) != "open":
             if mode == "trial":
                 checks.try_out(request)
             else:
                 request, batches, complete, why = checks.permitted(request, batches)
                 if why and request.acks == ACKS_NONE:
-                    self.end(why, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)  # nothing else would tell the client
+                    self.end(why, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ProduceRequest)  # it gets no response
                     return
                 if complete is not None:
                     tell = partial(_tell_completed, tell, complete)
@@ -209,37 +223,54 @@ class DataStream:
         else:
             pending = self._api.begin_produce(request, batches, self._source)
         wait_s = self._quota.produced(size, time.thread_time() - started_s) if has_quota else 0.0
+        timing.ready_s = self._now_s()
+        timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
         if request.acks == ACKS_NONE:
-            self._pause_s = min(wait_s, UNREAD_S_MAX)
+            self._pause_s = timing.throttle_s = min(wait_s, UNREAD_S_MAX)
             if pending.deferred or pending.failed:  # the batches count as bytes in flight until they are appended
                 self._producing[self.requests] = pending, correlation_id, size, size
                 self._own.take(size)
                 self._total.take(size)
-                self._api.when_produced(pending, partial(self._appended, self.requests))
+                self._api.when_produced(pending, partial(self._appended, self.requests, timing))
+            else:
+                timing.finish(timing.ready_s)
             return
         self._producing[self.requests] = pending, correlation_id, size, size
         self._own.take(size)
         self._total.take(size)
-        self._api.when_produced(pending, partial(self._tell_late, wait_s, self.requests, tell) if wait_s else tell)
+        if wait_s:
+            tell = partial(self._tell_late, wait_s, self.requests, timing, tell)
+        self._api.when_produced(pending, tell)
 
     def _tell_late(
-        self, wait_s: float, number: int, tell: Callable[[ProduceResponse], None], response: ProduceResponse
+        self,
+        wait_s: float,
+        number: int,
+        timing: Timing,
+        tell: Callable[[ProduceResponse], None],
+        response: ProduceResponse,
     ) -> None:
         """Answer after some time. Meanwhile the request does not count in the total, so that others are not stopped."""
         pending, correlation_id, size, total = self._producing[number]
         self._total.give(total)
         self._producing[number] = pending, correlation_id, size, 0
 
+        held_s = self._now_s()
+
         def now() -> None:
             self._late.discard(timer)
+            timing.delay(self._now_s() - held_s)
             tell(response)
 
         timer = asyncio.get_running_loop().call_later(wait_s, now)
         self._late.add(timer)
 
-    def _appended(self, number: int, response: ProduceResponse) -> None:
+    def _appended(self, number: int, timing: Timing, response: ProduceResponse) -> None:
         self._give_back(*self._producing.pop(number)[2:])
         self._api.note_unacknowledged(self._source, response)
+        timing.count_errors(errors_in(response))
+        timing.ready_s = self._now_s()
+        timing.finish(timing.ready_s)
 
     def _new_partitions(self, request: ProduceRequest) -> list[TopicIdPartition]:
         keys = [key for key in self._api.new_partitions.missing(request.partitions) if key not in self._awaited]
@@ -248,11 +279,17 @@ class DataStream:
         self._awaited.update(keys)
         return keys
 
-    def _produced(self, number: int, response: ProduceResponse) -> None:
+    def _produced(self, number: int, timing: Timing, response: ProduceResponse) -> None:
+        timing.ready_s = self._now_s()
+        if errors := errors_in(response):
+            timing.count_errors(errors)
         _, correlation_id, size, total = self._producing.pop(number)
         if self._is_sent((encode_frame(correlation_id, response),)) and not self._stream.writable:
-            self._keep(asyncio.create_task(self._drain()), size, total)  # it counts until the client has read it
+            draining = asyncio.create_task(self._drain())
+            draining.add_done_callback(lambda _: timing.finish(self._now_s()))
+            self._keep(draining, size, total)  # it counts until the client has read it
         else:
+            timing.finish(self._now_s())
             self._give_back(size, total)
 
     def _forget_produces(self) -> None:
@@ -264,11 +301,12 @@ class DataStream:
 
     # --- other requests ----------------------------------------------------------------------------------------------
 
-    def _begin(self, frame: RequestFrame, size: int) -> None:
+    def _begin(self, frame: RequestFrame, size: int, received_s: float) -> None:
         correlation_id, request, body = frame
+        timing = Timing(self._metrics[type(request)], self._caller, received_s, request)
         try:
             if type(request) is ProduceRequest:
-                self._begin_produce(correlation_id, request, body, size)
+                self._begin_produce(correlation_id, request, body, size, timing)
                 return
             if self._checks is not None and not isinstance(request, FetchRequest):
                 acting.set(self._checks.caller)  # for the task that answers
@@ -289,12 +327,14 @@ class DataStream:
         # On its own stream, a fetch counts with all data that it may return. In the total it counts only with the data
         # that it has returned, so that idle consumers do not stop producers.
         expected = min(request.max_bytes, RESPONSE_BYTES_MAX) if isinstance(request, FetchRequest) else 0
-        self._answer_later(correlation_id, answer, size, expected)
+        self._answer_later(correlation_id, answer, timing, size, expected)
 
-    def _answer_later(self, correlation_id: int, answer: Awaitable[Answer], size: int, expected: int = 0) -> None:
+    def _answer_later(
+        self, correlation_id: int, answer: Awaitable[Answer], timing: Timing, size: int, expected: int = 0
+    ) -> None:
         self._own.take(size + expected)
         self._total.take(size)
-        task = asyncio.create_task(self._answer(correlation_id, answer))
+        task = asyncio.create_task(self._answer(correlation_id, answer, timing))
         self._keep(task, size + expected, size, answer)
 
     def _keep(self, task: asyncio.Task[Any], bytes_: int, total: int, answer: Awaitable[Answer] | None = None) -> None:
@@ -313,18 +353,21 @@ class DataStream:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("request.failed", problem=repr(error), exc_info=error)
 
-    async def _answer(self, correlation_id: int, answer: Awaitable[Answer]) -> None:
+    async def _answer(self, correlation_id: int, answer: Awaitable[Answer], timing: Timing) -> None:
         try:
-            response, parts = await answer
+            response, parts = await timing.run(answer)
         except Exception as error:
             log.exception("request.failed")
             response, parts = ErrorResponse(ErrorCode.UNKNOWN_SERVER_ERROR, f"an internal error: {error!r}"), []
+        if errors := errors_in(response):
+            timing.count_errors(errors)
         brought = sum(map(len, parts))
         self._total.take(brought)
         try:
             await self._send(frame_parts(correlation_id, response, parts))
         finally:
             self._total.give(brought)
+            timing.finish(self._now_s())
 
     async def _send(self, frame: Sequence[Part]) -> bool:
         """Send a response.

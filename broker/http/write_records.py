@@ -13,6 +13,7 @@ from ottla.client.expiry import why_expired
 from ottla.client.producer import Producer, RecordMetadata
 
 from .logins.entrance import current_caller
+from .measuring import count_errors
 from .problem import document_for, problem, problem_for, status_for
 from .record_json import Outgoing, read_records
 
@@ -104,6 +105,7 @@ class RecordWriter:
                 raise result
             if isinstance(result, OttlaError):
                 current_caller().note_refusal(result)
+        count_errors(result.code for result in results if isinstance(result, OttlaError))
         return [result for result in results if isinstance(result, RecordMetadata | OttlaError)]
 
 

@@ -20,7 +20,7 @@ from ottla.raft.metadata.levels import level_to_use
 
 from .caller import Caller, Parts
 from .codec.header import Header, response_header
-from .codec.wire import INT16, INT32, INT64, NO_TAGS, Cursor, Malformed, count, string, uvarint
+from .codec.wire import INT16, INT32, INT64, NO_TAGS, Cursor, Malformed, count, string, uvarint, with_errors
 from .versions import OF_TELEMETRY, SERVED, SINCE_LEVEL_2, ApiKey, advertised, is_flexible
 from .view import BrokerView
 
@@ -94,7 +94,7 @@ def encode_api_versions(
         values = (_features(supported), INT64.pack(epoch), _features(finalized))
         tagged = (uvarint(tag) + uvarint(len(value)) + value for tag, value in enumerate(values))
         pieces += (uvarint(len(values)), *tagged)
-    return b"".join(pieces)
+    return with_errors(b"".join(pieces), [error] if error else ())
 
 
 @cache

@@ -38,6 +38,7 @@ class Caller(BatchSource):
         "sasl",
         "share_sessions",
         "software",
+        "subject",
     )
 
     def __init__(self, host: str, local_host: str, listener: str = KAFKA, *, has_tls: bool = False) -> None:
@@ -48,6 +49,7 @@ class Caller(BatchSource):
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
         self.software = ""
+        self.subject: object = None  # the request that a handler has decoded last, until its Timing takes it
         self.sasl: SaslSession | None = None
         self.certified: Login | None = None  # the login by certificate, which counts without another one
         self.is_member = False  # it has sent requests of a group's member on this connection

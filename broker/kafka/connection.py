@@ -23,11 +23,12 @@ from ottla.wire.spare_buffer import SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
 
 from ..api.produce_wait import BegunProduce
+from ..observability.request_metrics import RequestMetrics, Timing
 from ..security.accounts import certified_login
 from .caller import Caller, Hangup, LastAnswer, Parts, Postponed
 from .codec.frames import SMALLEST_REQUEST, FrameReader, SpokeHttp
 from .codec.header import Header, read_header
-from .codec.wire import Malformed
+from .codec.wire import Malformed, WithErrors
 from .limits import Limits
 from .produce import is_unacknowledged
 from .responses import ResponseWriter
@@ -52,6 +53,8 @@ WRONG_DOOR = (
 
 class Requests(Protocol):
     """The listener's methods that a connection uses."""
+
+    request_metrics: RequestMetrics
 
     def begin_usual_produce(
         self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
@@ -97,10 +100,11 @@ class Requests(Protocol):
 
 
 class _Request:
-    __slots__ = ("answer", "begun", "frame", "header", "is_pipelined", "parts", "size", "usual")
+    __slots__ = ("answer", "begun", "frame", "header", "is_pipelined", "parts", "size", "timing", "usual")
 
-    def __init__(self, header: Header, frame: memoryview) -> None:
+    def __init__(self, header: Header, frame: memoryview, timing: Timing) -> None:
         self.header = header
+        self.timing = timing
         self.frame = frame
         self.size = len(frame)
         self.is_pipelined = header.key is _PRODUCE
@@ -126,6 +130,8 @@ class Connection(asyncio.BufferedProtocol):
         self._limits = limits
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(shared, limits.frame_bytes, spare)
+        self._metrics, self._now_s = door.request_metrics.kafka, door.request_metrics.now_s
+        self._unsent: Timing | None = None  # of the response that the client has not read yet
         self._held = 0
         self._queue: deque[_Request] = deque()
         self._queued_bytes = 0
@@ -164,6 +170,7 @@ class Connection(asyncio.BufferedProtocol):
         self._door.closed(self)
         self._hold(0)
         self._writer.close()
+        self._finish_unsent()
         self._unmute()
         for task in (self._serving, self._holding):
             if task is not None:
@@ -174,7 +181,7 @@ class Connection(asyncio.BufferedProtocol):
     def _keep_unacknowledged(self) -> None:
         """Go on with the requests with acks=0 that wait, because their client has closed and takes them as stored."""
         kept = [each for each in self._queue if each.is_unacknowledged]
-        requests = [_Request(each.header, each.frame) for each in kept]
+        requests = [_Request(each.header, each.frame, each.timing) for each in kept]
         for old, new in zip(kept, requests, strict=True):
             new.begun, new.answer, old.answer = old.begun, old.answer, None
             self._door.taken(new.size)
@@ -207,8 +214,11 @@ class Connection(asyncio.BufferedProtocol):
             frames = self._reader.received(nbytes)
             if self._reader.held_bytes != self._held and not self._hold(self._reader.held_bytes):
                 raise Malformed("the incomplete requests of all connections are too large")
+            received_s = 0.0
             for frame in frames:
-                self._receive(frame)
+                now_s = self._now_s()
+                received_s = received_s or now_s
+                self._receive(frame, received_s, now_s)
         except (Malformed, Hangup) as error:
             self._refuse(error)
             return
@@ -236,6 +246,7 @@ class Connection(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         """Continue to send responses."""
         self._writer.resume()
+        self._finish_unsent()
         self._note_activity()
         self._loop.call_soon(self._go_on)  # not now, because the transport is still writing
 
@@ -266,15 +277,19 @@ class Connection(asyncio.BufferedProtocol):
         self._reader.shortens_produce = not is_login
         self._reader.bytes_min = 0 if sasl is not None and sasl.has_bare_tokens else SMALLEST_REQUEST
 
-    def _receive(self, frame: memoryview) -> None:
+    def _receive(self, frame: memoryview, received_s: float, now_s: float) -> None:
+        """Handle a request. It was read at ``received_s``, together with those that were handled until ``now_s``."""
         caller, queue = self.caller, self._queue
         header = BARE_TOKEN if caller.sasl is not None and caller.sasl.has_bare_tokens else read_header(frame)
         self.requests += 1
+        timing = Timing(self._metrics[header.key], caller, received_s, None, now_s - received_s)
         is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
         if is_next_fetch and (parts := self._door.answer_usual_fetch(caller, header, frame)) is not None:
-            self._writer.write(parts)
+            timing.subject, timing.ready_s = caller.subject, self._now_s()
+            timing.local_s = timing.ready_s - now_s
+            self._send(parts, timing)
             return
-        request = _Request(header, frame)
+        request = _Request(header, frame, timing)
         queue.append(request)
         self._queued_bytes += request.size
         has_room = self._door.taken(request.size)
@@ -300,12 +315,17 @@ class Connection(asyncio.BufferedProtocol):
                 self._begin_produces()
             else:
                 request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
+                timing = request.timing
+                timing.subject, timing.ready_s = self.caller.subject, self._now_s()
+                timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
         finally:
             self._is_appending = False
 
     def _told(self, request: _Request, parts: Parts) -> None:
         """Send the response to a usual produce request, now or in its turn."""
         request.parts = parts
+        if request.begun:  # otherwise the append is still running
+            request.timing.ready_s = self._now_s()
         try:
             self._go_on()
         except Exception:  # an error must not reach the replica, which still has other requests to answer
@@ -317,7 +337,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         queue, writer = self._queue, self._writer
         while queue and (parts := queue[0].parts) is not None and not writer.unread_bytes:
-            writer.write(parts)
+            self._send(parts, queue[0].timing)
             self._answered(queue.popleft())
         if self._paused:
             self._pause_or_resume()
@@ -338,10 +358,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def _begin_produce(self, request: _Request) -> None:
         request.begun = True
+        caller, timing, started_s = self.caller, request.timing, self._now_s()
         try:
             request.answer = self._door.begin_produce(self.caller, request.header, request.frame)
         except Postponed as postponed:  # no later batch may overtake this one
             request.is_pipelined, request.answer = False, postponed.answer
+        timing.subject, timing.ready_s, timing.throttle_s = caller.subject, self._now_s(), caller.pause_ms / 1000
+        timing.queue_s, timing.local_s = started_s - timing.received_s, timing.ready_s - started_s
 
     async def _serve(self) -> None:
         """Answer requests until the queue is empty, or the client does not read."""
@@ -352,12 +375,14 @@ class Connection(asyncio.BufferedProtocol):
                 parts = await self._answer(request)
                 if self.caller.sasl is not None and request.header.key in OF_LOGINS:
                     self._limit_requests()
-                if parts is not None and not self._closing:
-                    self._writer.write(parts)
+                if parts is None:
+                    request.timing.finish(request.timing.ready_s)
+                elif not self._closing:
+                    self._send(parts, request.timing)
                 self._answered(self._queue.popleft())
                 self._pause_or_resume()
         except LastAnswer as last:
-            self._writer.write(last.parts)
+            self._send(last.parts, request.timing)
             self._drop_queue()
             self.finish()
             self.deadline_s = self._loop.time() + self._limits.first_s
@@ -378,12 +403,32 @@ class Connection(asyncio.BufferedProtocol):
         self._abort()
 
     async def _answer(self, request: _Request) -> Parts | None:
+        caller, timing = self.caller, request.timing
         if request.begun:
             if request.answer is not None and request.is_unacknowledged:
                 request.answer = asyncio.ensure_future(request.answer)
-                return await asyncio.shield(request.answer)  # it goes on if the client closes the connection
-            return None if request.answer is None else await request.answer
-        return await self._door.answer(self.caller, request.header, request.frame)
+                shielded = asyncio.shield(request.answer)  # it goes on if the client closes the connection
+                return await timing.run(shielded, is_started=True)
+            return None if request.answer is None else await timing.run(request.answer, is_started=True)
+        caller.subject = None
+        parts = await timing.run(self._door.answer(caller, request.header, request.frame))
+        timing.subject, timing.throttle_s, caller.subject = caller.subject, caller.pause_ms / 1000, None
+        return parts
+
+    def _send(self, parts: Parts, timing: Timing) -> None:
+        """Write a response and count its errors. The request is finished once the transport has room again."""
+        if type(last := parts[-1]) is WithErrors:
+            timing.count_errors(last.errors)
+        self._writer.write(parts)
+        if self._writer.unread_bytes and self._unsent is None:
+            self._unsent = timing
+        else:
+            timing.finish(self._now_s())
+
+    def _finish_unsent(self) -> None:
+        if self._unsent is not None:
+            timing, self._unsent = self._unsent, None
+            timing.finish(self._now_s())
 
     def _answered(self, request: _Request) -> None:
         self._queued_bytes -= request.size

@@ -26,6 +26,7 @@ from ..config import Settings
 from ..http.streams import InflightBudget
 from ..observability.connected_clients import OpenConnection
 from ..observability.metrics import Metrics
+from ..observability.request_metrics import waiting_as
 from ..observability.tls_failures import port_of
 from ..security.access import is_private
 from ..security.audit import acting
@@ -82,6 +83,7 @@ class KafkaDoor:
         self._small_bytes_max = settings.kafka_request_bytes_max
         self._partial_bytes_max = settings.inflight_bytes_max
         self._metrics = metrics
+        self.request_metrics = metrics.by_request
         self._inflight = inflight
         self._connections: dict[Connection, None] = {}
         self._is_connected = asyncio.Event()  # the sweep waits for it while there is no connection
@@ -368,7 +370,7 @@ class KafkaDoor:
                 return (response_header(header.key, header.version, header.correlation_id), body)
             if header.key is ApiKey.API_VERSIONS:
                 return answer_api_versions(self._served.view, caller, header, frame)
-            request = await read_body(header, frame, self._run_aside)
+            request = caller.subject = await read_body(header, frame, self._run_aside)
             return await answer_cold(self._served.view, caller, header, request, self._run_aside)
         except TooLarge as why:
             return await answer_too_large(caller, header, frame, why, self._run_aside)
@@ -378,9 +380,10 @@ class KafkaDoor:
         if (self.must_log_in or self._is_trial or caller.sasl is not None) and self._logins is not None:
             self._logins.check(caller, key)
 
-    def _run_aside(self, call: Callable[[], T]) -> Awaitable[T]:
+    async def _run_aside(self, call: Callable[[], T]) -> T:
         """Run ``call`` in the listener's own thread.
 
         Large requests block neither the event loop nor disk work there.
         """
-        return asyncio.get_running_loop().run_in_executor(self._worker, call)
+        with waiting_as("local"):
+            return await asyncio.get_running_loop().run_in_executor(self._worker, call)

@@ -20,12 +20,13 @@ from ottla.raft.metadata.security.quotas import PRODUCE
 
 from ..api.produce import PendingProduce
 from ..api.produce_wait import WAIT_S_MAX, BegunProduce
+from ..observability.request_contents import errors_in
 from .caller import Caller, Hangup, Parts, Postponed
 from .codec.header import Header, response_header
 from .codec.leaders import current_leader, node_endpoints
 from .codec.oversized_produce import omitted_size
 from .codec.schema_reader import BoundedCursor
-from .codec.wire import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string
+from .codec.wire import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string, with_errors
 from .throttling import charge
 from .versions import JOINS_SINCE, SERVED, ApiKey
 from .view import BrokerView
@@ -105,6 +106,7 @@ def begin_produce(
         transactional_id=asked.transactional_id or "",
         begins=header.version >= _JOINS_SINCE,
     )
+    caller.subject = request
     batches = [_records(asked.partitions[index]) for index in wanted]
     pending = view.api.begin_produce(request, batches, caller, may_be_forgotten=True)
     if pending.has_refused and isinstance(pending, PendingProduce):
@@ -115,7 +117,7 @@ def begin_produce(
     if asked.acks != ACKS_NONE:
         return _answer(view, caller, header, asked, refused, pending, pause_ms)
     if refused or pending.failed or pending.deferred:
-        return _finish_unacknowledged(view, caller, refused, pending)
+        return _finish_unacknowledged(view, caller, header, refused, pending)
     return None
 
 
@@ -132,13 +134,15 @@ def is_unacknowledged(header: Header, frame: memoryview) -> bool:
 
 
 async def _finish_unacknowledged(
-    view: BrokerView, caller: Caller, refused: dict[int, tuple[ErrorCode, str]], pending: BegunProduce
+    view: BrokerView, caller: Caller, header: Header, refused: dict[int, tuple[ErrorCode, str]], pending: BegunProduce
 ) -> None:
     """Wait until the batches of a request with acks=0 are appended. Meanwhile they count as bytes in flight."""
     response = await view.api.finish_produce(pending)
     if refused or pending.failed:
         early = (ProduceResult(NO_TOPIC, -1, error, message=message) for error, message in refused.values())
-        view.api.note_unacknowledged(caller, ProduceResponse((*early, *response.partitions)))
+        response = ProduceResponse((*early, *(_known(each, header.version) for each in response.partitions)))
+        view.api.request_metrics.kafka[header.key].count_errors(errors_in(response))  # no response carries them
+        view.api.note_unacknowledged(caller, response)
         raise Hangup("a Produce request with acks=0 failed")
 
 
@@ -159,7 +163,7 @@ async def _answer_late(
     pending.append_again([_records(named[index]) for index in late], late, tuple(_target(topics, n) for n in named))
     if asked.acks != ACKS_NONE:
         return await _answer(view, caller, header, asked, refused, pending, pause_ms)
-    await _finish_unacknowledged(view, caller, refused, pending)
+    await _finish_unacknowledged(view, caller, header, refused, pending)
     return None
 
 
@@ -272,8 +276,11 @@ def encode_produce(
     """Encode the response's body. ``results`` has topic names, with the partitions of a topic side by side."""
     flexible = version >= _FLEXIBLE_SINCE
     topics: dict[str, list[bytes]] = {}
+    errors: list[int] = []
     for name, result in results:
         topics.setdefault(name, []).append(_encode_result(result, version, flexible))
+        if result.error:
+            errors.append(result.error)
     pieces = [count(len(topics), flexible)]
     for name, partitions in topics.items():
         pieces += (string(name, flexible), count(len(partitions), flexible), *partitions)
@@ -283,7 +290,7 @@ def encode_produce(
         pieces.append(INT32.pack(throttle_ms))
     if flexible:
         pieces.append(end_tags)
-    return b"".join(pieces)
+    return with_errors(b"".join(pieces), errors) if errors else b"".join(pieces)
 
 
 def _encode_result(result: ProduceResult, version: int, flexible: bool) -> bytes:

@@ -61,6 +61,7 @@ def begin_usual_produce(
     if topic is None or (is_judged and not caller.may("write", "topic", name)):
         return None
     request = ProduceRequest(ACKS_ALL, timeout_ms, (ProducePartition(topic.topic_id, partition, len(batch)),))
+    caller.subject = request
     pending = view.api.begin_usual_produce(request, batch, caller, may_be_forgotten=True)
     if pending is None:
         return None
@@ -121,7 +122,7 @@ def answer_usual_fetch(
         return None
     if any(frame[start + _FETCH_PARTITION.size - 1 : end : _FETCH_PARTITION.size]):
         return None  # a partition has tags
-    topic_id = topic_id_of(label)
+    topic_id = caller.subject = topic_id_of(label)
     topic = None
     if caller.is_judged:
         topic = view.image.topic_by_id(topic_id)

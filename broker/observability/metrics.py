@@ -1,15 +1,16 @@
 """A node's metrics for Prometheus (``/metrics``). Labels have few values."""
 
-from bisect import bisect_left
-from collections.abc import Iterable, Mapping
-from itertools import accumulate
+import time
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from prometheus_client import CollectorRegistry, Counter, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
+from .histogram import BUCKETS_S as BUCKETS_S, Seconds as Seconds
+from .request_metrics import RequestMetrics
+
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
 class Gauges(Protocol):
@@ -19,45 +20,21 @@ class Gauges(Protocol):
         """Yield the name, description and value of each gauge."""
 
 
-class Seconds:
-    """A histogram of durations. It is fed by every request, and the library's would take a lock and five calls."""
-
-    def __init__(self) -> None:
-        self._counts = [0] * (len(BUCKETS_S) + 1)
-        self._sum_s = 0.0
-
-    def observe(self, seconds: float) -> None:
-        """Count one duration."""
-        self._counts[bisect_left(BUCKETS_S, seconds)] += 1
-        self._sum_s += seconds
-
-    @property
-    def counts(self) -> list[int]:
-        """The number of durations in each bucket."""
-        return self._counts.copy()
-
-    def add_to(self, family: HistogramMetricFamily, *labels: str) -> None:
-        """Add the buckets to ``family`` under ``labels``, cumulative as Prometheus expects them."""
-        bounds = [*map(str, BUCKETS_S), "+Inf"]
-        family.add_metric(labels, list(zip(bounds, accumulate(self._counts), strict=True)), self._sum_s)
-
-
 class Metrics:
     """One node's metrics, in a registry of their own so that several nodes fit in one process.
 
-    Hot paths count in plain numbers here, which are read when Prometheus scrapes the node.
+    Hot paths count in plain numbers here, which are read when Prometheus scrapes the node. ``now_s`` is a
+    monotonic clock, and ``slow_ms`` the threshold of the log of slow requests.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, now_s: Callable[[], float] = time.monotonic, slow_ms: int = 0) -> None:
         self.registry = CollectorRegistry()
-        self.request_errors = Counter(
-            "ottla_request_errors", "Requests or partitions refused, by error", ["error"], registry=self.registry
-        )
+        self.by_request = RequestMetrics(now_s, slow_ms)
         self.bytes_in = 0  # bytes of received batches
         self.validated_batches: Mapping[str, int] = {}  # by result
         self.bytes_to_consumers = 0
         self.bytes_to_replicas = 0
-        self._request_seconds: dict[str, Seconds] = {}
+        self._request_seconds = self.by_request.handled
         self.quorum_syncs = Seconds()
         self.loop_lag = Seconds()
         self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
@@ -103,6 +80,7 @@ class Metrics:
         for api, seconds in self._request_seconds.items():
             seconds.add_to(taken, api)
         yield taken
+        yield from self.by_request.collect()
         syncs = HistogramMetricFamily("ottla_fsync_seconds", "Time to sync a log to its disk", labels=["log"])
         self.quorum_syncs.add_to(syncs, "quorum")
         yield syncs

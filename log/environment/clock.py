@@ -23,6 +23,4 @@ class SystemClock:
         """See Clock.now_ms."""
         return time.time_ns() // 1_000_000
 
-    def monotonic(self) -> float:
-        """See Clock.monotonic."""
-        return time.monotonic()
+    monotonic = staticmethod(time.monotonic)  # not wrapped in a method, since each request reads it several times

@@ -15,6 +15,7 @@ from ottla.raft.peers.http_body import BodyTooLarge, read_body
 from ottla.wire.tls import certified_user
 
 from ...observability.connected_clients import OpenConnection
+from ...observability.request_metrics import current_timing
 from ...security.accounts import LoginFailed
 from ...security.caller import SDK, Caller
 from ...security.http_logins import HINT, HttpLogins
@@ -101,6 +102,8 @@ class Entrance:
             return problem(503, "OTTLA-TOO-MANY-LOGINS", str(busy), retriable=True)
         except LoginFailed as failed:
             return _unauthorized(request, str(failed))
+        if (timing := current_timing()) is not None:
+            timing.client = caller
         if caller.must_log_in and SDK_HEADER not in request.headers and resource.canonical == STREAM_PATH:
             pass  # the stream is opened to say so
         elif caller.must_log_in:

@@ -17,8 +17,8 @@ from ottla.log.model import TopicId
 
 from ..versions import OF_WHOLE_GROUPS, ApiKey
 from .schema_reader import ELEMENTS_MAX, GROUP_ELEMENTS_MAX, BoundedCursor, Read, reader_of
-from .schema_writer import Write, writer_of
-from .wire import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of
+from .schema_writer import Output, Write, writer_of
+from .wire import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of, with_errors
 
 Entity = Any
 """An instance of one of kio's classes."""
@@ -67,9 +67,9 @@ def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None
 
 def encode(key: ApiKey, version: int, answer: Fields) -> bytes:
     """Encode the response's body."""
-    out = bytearray()
+    out = Output()
     _writer(key, version)(out, answer)
-    return bytes(out)
+    return with_errors(bytes(out), out.errors)
 
 
 def field(entity: Entity, name: str, default: Any = None) -> Any:

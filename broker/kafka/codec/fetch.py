@@ -30,7 +30,7 @@ from .aside import LARGE_REQUEST_BYTES, RunAside
 from .fetch_request import TOPIC_IDS_SINCE, Asked, decode_fetch, topic_name
 from .header import Header, response_header
 from .leaders import current_leader, node_endpoints
-from .wire import INT16, INT32, INT64, NO_TAGS, count, size, uvarint
+from .wire import INT16, INT32, INT64, NO_TAGS, count, size, uvarint, with_errors
 
 _FETCH_SESSION_ID_NOT_FOUND = 70
 _NULL_ARRAY = {False: INT32.pack(-1), True: b"\x00"}
@@ -55,6 +55,7 @@ async def fetch(
     read = partial(decode_fetch, frame, body_at, version, view.image.topics, bytes_max)
     is_large = len(frame) > LARGE_REQUEST_BYTES
     asked = await run_aside(read) if is_large else read()
+    caller.subject = asked.request
     if asked.is_incremental:
         return _refusal(header, _FETCH_SESSION_ID_NOT_FOUND)
     head = response_header(key, version, correlation_id)
@@ -126,6 +127,7 @@ def encode_fetch(
     for index, label in enumerate(labels):
         topics.setdefault(label, []).append(index)
     pieces: list[Content] = []
+    errors: list[int] = []
     text = bytearray(head + (_THROTTLE_AND_NO_SESSION if version >= 7 else INT32).pack(throttle_ms))
     text += count(len(topics), flexible)
     for label, indices in topics.items():
@@ -133,6 +135,8 @@ def encode_fetch(
         for index in indices:
             result, records = response.partitions[index], parts[index]
             length = len(records)
+            if result.error:
+                errors.append(_named(result.error, version))
             text += _before_records(result, version, flexible, length)
             if length:
                 pieces += (bytes(text), records)
@@ -143,7 +147,7 @@ def encode_fetch(
             text += NO_TAGS
     if flexible:
         text += end_tags
-    pieces.append(bytes(text))
+    pieces.append(with_errors(bytes(text), errors) if errors else bytes(text))
     return pieces
 
 
@@ -192,4 +196,4 @@ def _refusal(header: Header, error: int) -> Parts:
     flexible = header.version >= _FLEXIBLE_SINCE
     head = response_header(header.key, header.version, header.correlation_id)
     body = INT32.pack(0) + INT16.pack(error) + INT32.pack(0) + count(0, flexible)
-    return (head, body + (NO_TAGS if flexible else b""))
+    return (head, with_errors(body + (NO_TAGS if flexible else b""), [error]))

@@ -28,7 +28,18 @@ from ..view import Address, BrokerView, told_controller
 from .aside import LARGE_ANSWER_ELEMENTS, LARGE_REQUEST_BYTES, RunAside
 from .hidden_topics import NOTHING_HIDDEN, permitted_topics, with_hidden_topics
 from .metadata_request import AskedMetadata, decode_metadata
-from .wire import INT16, INT32, NO_TAGS, NO_TOPIC_ID, count, int32s, nullable_string, string, topic_id_bytes
+from .wire import (
+    INT16,
+    INT32,
+    NO_TAGS,
+    NO_TOPIC_ID,
+    count,
+    int32s,
+    nullable_string,
+    string,
+    topic_id_bytes,
+    with_errors,
+)
 
 REMEMBERED_BYTES_MAX = 8 << 20
 """Limit of the cache: the responses and the requests that are their keys."""
@@ -110,8 +121,9 @@ class MetadataAnswers:
             names, hidden = permitted_topics(self._view.image, caller, asked)
         elif caller.is_tried:
             permitted_topics(self._view.image, caller, asked)  # only to note what would be refused
+        request = caller.subject = MetadataRequest(names, asked.allow_auto_creation)
         try:
-            response = await self._view.ask(MetadataRequest(names, asked.allow_auto_creation), MetadataResponse)
+            response = await self._view.ask(request, MetadataResponse)
         except Refused as refused:
             return _encode_refusal(version, refused), None
         current = response.metadata_index == self._view.image.index and self._view.image.security is security
@@ -190,8 +202,10 @@ def encode_metadata(
         pieces.append(INT32.pack(told_controller(response, addresses)))
     pieces.append(count(len(response.topics) + len(unknown) + len(refused), flexible))
     operations = ALL_TOPIC_OPERATIONS if wanted.topics else UNKNOWN_OPERATIONS
+    errors: list[int] = [ErrorCode.UNKNOWN_TOPIC_ID] * len(unknown)
+    errors += [ErrorCode.TOPIC_AUTHORIZATION_FAILED] * len(refused)
     pieces += (
-        _topic(version, flexible, topic, addresses, wanted.of_topics.get(topic.name, operations))
+        _topic(version, flexible, topic, addresses, wanted.of_topics.get(topic.name, operations), errors)
         for topic in response.topics
     )
     pieces += (_nameless_topic(version, topic_id, ErrorCode.UNKNOWN_TOPIC_ID) for topic_id in unknown)
@@ -201,12 +215,20 @@ def encode_metadata(
     if version >= 13:
         pieces.append(INT16.pack(ErrorCode.NONE))
     pieces.append(tags)
-    return b"".join(pieces)
+    return with_errors(b"".join(pieces), errors)
 
 
 def _topic(
-    version: int, flexible: bool, topic: TopicMetadata, addresses: Mapping[BrokerId, Address], operations: int
+    version: int,
+    flexible: bool,
+    topic: TopicMetadata,
+    addresses: Mapping[BrokerId, Address],
+    operations: int,
+    errors: list[int],
 ) -> bytes:
+    """Encode a topic, and add its errors to ``errors``."""
+    if topic.error:
+        errors.append(topic.error)
     tags = NO_TAGS if flexible else b""
     pieces = [INT16.pack(topic.error), string(topic.name, flexible)]
     if version >= 10:
@@ -214,7 +236,7 @@ def _topic(
     if version >= 1:
         pieces.append(b"\x01" if topic.name in INTERNAL_TOPICS else b"\x00")
     pieces.append(count(len(topic.partitions), flexible))
-    pieces += (_partition(version, flexible, partition, addresses) for partition in topic.partitions)
+    pieces += (_partition(version, flexible, partition, addresses, errors) for partition in topic.partitions)
     if version >= 8:
         pieces.append(INT32.pack(operations))
     pieces.append(tags)
@@ -222,7 +244,7 @@ def _topic(
 
 
 def _partition(
-    version: int, flexible: bool, partition: PartitionMetadata, addresses: Mapping[BrokerId, Address]
+    version: int, flexible: bool, partition: PartitionMetadata, addresses: Mapping[BrokerId, Address], errors: list[int]
 ) -> bytes:
     leader = partition.leader
     error, shown = int(ErrorCode.NONE), -1 if leader is None else int(leader)
@@ -230,6 +252,8 @@ def _partition(
         error = ErrorCode.LEADER_NOT_AVAILABLE
     elif leader not in addresses:
         error, shown = LISTENER_NOT_FOUND if version >= 6 else ErrorCode.LEADER_NOT_AVAILABLE, -1
+    if error:
+        errors.append(error)
     pieces = [INT16.pack(error), INT32.pack(partition.partition), INT32.pack(shown)]
     if version >= 7:
         pieces.append(INT32.pack(partition.leader_epoch))
@@ -255,6 +279,6 @@ def _encode_refusal(version: int, refused: Refused) -> bytes:
     """
     nobody = MetadataResponse("", 0, BrokerId(0), None, 0, (), ())
     body = encode_metadata(version, nobody, {}, [], Operations(False, False))
-    if version < 13:
-        return body
-    return body[:-3] + INT16.pack(refused.error) + NO_TAGS
+    if version >= 13:
+        body = body[:-3] + INT16.pack(refused.error) + NO_TAGS
+    return with_errors(body, [refused.error])

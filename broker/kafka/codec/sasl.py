@@ -10,7 +10,7 @@ SaslAuthenticate   request  | message: bytes | tags (2+) |
 from collections.abc import Sequence
 
 from ..versions import ApiKey, is_flexible
-from .wire import INT16, INT64, NO_TAGS, Cursor, Malformed, count, nullable_string, size, string
+from .wire import INT16, INT64, NO_TAGS, Cursor, Malformed, count, nullable_string, size, string, with_errors
 
 
 def decode_handshake(frame: memoryview, position: int) -> str:
@@ -23,7 +23,8 @@ def decode_handshake(frame: memoryview, position: int) -> str:
 
 def encode_handshake(error: int, mechanisms: Sequence[str]) -> bytes:
     """Encode the response's body."""
-    return INT16.pack(error) + count(len(mechanisms), False) + b"".join(string(each, False) for each in mechanisms)
+    body = INT16.pack(error) + count(len(mechanisms), False) + b"".join(string(each, False) for each in mechanisms)
+    return with_errors(body, [error] if error else ())
 
 
 def decode_authenticate(frame: memoryview, position: int, version: int) -> bytes:
@@ -42,4 +43,4 @@ def encode_authenticate(version: int, error: int, why: str | None, message: byte
         pieces.append(INT64.pack(session_ms))
     if flexible:
         pieces.append(NO_TAGS)
-    return b"".join(pieces)
+    return with_errors(b"".join(pieces), [error] if error else ())

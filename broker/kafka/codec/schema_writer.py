@@ -12,9 +12,17 @@ from types import NoneType, UnionType
 from typing import Any, get_args, get_origin
 from uuid import UUID
 
-from .wire import NO_TAGS, NO_TOPIC_ID, count, nullable_string, size, uvarint
+from .wire import INT16, NO_TAGS, NO_TOPIC_ID, count, nullable_string, size, uvarint
 
-Write = Callable[[bytearray, Any], None]
+
+class Output(bytearray):
+    """The bytes of a response, and the error codes that were written into them."""
+
+    def __init__(self) -> None:
+        self.errors: list[int] = []
+
+
+Write = Callable[[Output, Any], None]
 """Appends a value to a buffer."""
 
 
@@ -31,7 +39,7 @@ def writer_of(schema: Any) -> Write:
         if "tag" in each.metadata
     )
 
-    def write(out: bytearray, values: Mapping[str, Any]) -> None:
+    def write(out: Output, values: Mapping[str, Any]) -> None:
         for name, default, write_field in plain:
             value = values.get(name, default)
             assert value is not MISSING, f"{schema.__name__} needs {name}"
@@ -44,16 +52,18 @@ def writer_of(schema: Any) -> Write:
     return write
 
 
-def _write_tags(out: bytearray, tagged: list[tuple[int, str, Any, Write]], values: Mapping[str, Any]) -> None:
+def _write_tags(out: Output, tagged: list[tuple[int, str, Any, Write]], values: Mapping[str, Any]) -> None:
     found = [(tag, values[name], write) for tag, name, default, write in tagged if values.get(name, default) != default]
     out += uvarint(len(found))
     for tag, value, write in found:
-        content = bytearray()
-        write(content, value)
-        out += uvarint(tag) + uvarint(len(content)) + content
+        start = len(out)
+        write(out, value)
+        out[start:start] = uvarint(tag) + uvarint(len(out) - start)
 
 
 def _field(field: Any, flexible: bool) -> Write:
+    if field.name.endswith("error_code"):  # some have the type int16
+        return _error_code
     annotation = field.type
     optional = isinstance(annotation, UnionType)
     if optional:
@@ -74,16 +84,15 @@ def _entity(annotation: Any) -> Write | None:
 def _array(write_element: Write, flexible: bool) -> Write:
     null = b"\x00" if flexible else b"\xff\xff\xff\xff"
 
-    def write(out: bytearray, values: Iterable[Any] | None) -> None:
+    def write(out: Output, values: Iterable[Any] | None) -> None:
         if values is None:
             out += null
             return
-        content, number = bytearray(), 0
+        start, number = len(out), 0
         for value in values:
-            write_element(content, value)
+            write_element(out, value)
             number += 1
-        out += count(number, flexible)
-        out += content
+        out[start:start] = count(number, flexible)
 
     return write
 
@@ -91,7 +100,7 @@ def _array(write_element: Write, flexible: bool) -> Write:
 def _nullable(entity: Write) -> Write:
     """Return a writer for a struct that may be null (KIP-893): one byte comes first, and -1 means null."""
 
-    def write(out: bytearray, value: Any) -> None:
+    def write(out: Output, value: Any) -> None:
         out += b"\xff" if value is None else b"\x01"
         if value is not None:
             entity(out, value)
@@ -109,7 +118,6 @@ _FIXED = {
     "uint32": ">I",
     "float64": ">d",
     "bool": ">?",
-    "error_code": ">h",
 }
 _DURATIONS = {"timedelta_i32": ">i", "timedelta_i64": ">q"}
 _MILLISECOND = timedelta(milliseconds=1)
@@ -137,8 +145,14 @@ def _primitive(kind: str, flexible: bool) -> Write:
     raise NotImplementedError(f"fields of type {kind} are not supported")
 
 
+def _error_code(out: Output, error: int) -> None:
+    out += INT16.pack(error)
+    if error:
+        out.errors.append(error)
+
+
 def _packed(pack: Callable[[Any], bytes]) -> Write:
-    def write(out: bytearray, value: Any) -> None:
+    def write(out: Output, value: Any) -> None:
         out += pack(value)
 
     return write

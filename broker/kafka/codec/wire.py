@@ -8,6 +8,7 @@ tags     uvarint count, then each: uvarint tag, uvarint size, bytes; at the end 
 
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -17,6 +18,21 @@ INT16, INT32, INT64 = struct.Struct(">h"), struct.Struct(">i"), struct.Struct(">
 NO_TAGS = b"\x00"
 _VARINT_BYTES_MAX = 5
 _ONE_BYTE = tuple(bytes((value,)) for value in range(0x80))
+
+
+class WithErrors(bytes):
+    """The last part of a response that contains errors. The connection counts them when it sends the response."""
+
+    errors: Sequence[int]
+
+
+def with_errors(body: bytes, errors: Sequence[int]) -> bytes:
+    """Return the last part of a response, marked with the error codes of the whole response. 0 is not among them."""
+    if not errors:
+        return body
+    marked = WithErrors(body)
+    marked.errors = errors
+    return marked
 
 
 class Malformed(ValueError):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ottla.broker.config import Settings
 from ottla.broker.http.streams import DataStream, InflightBudget
+from ottla.broker.observability.request_metrics import RequestMetrics
 from ottla.broker.quota.meter import Meter
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import PREFIX, decode_response, encode_frame, split_batches
@@ -54,6 +55,8 @@ class FakeApi:
         self.begun: asyncio.Queue[object] = asyncio.Queue()
         self.gates: list[asyncio.Future] = []
         self.meter = Meter()
+        self.now_s = 1.0
+        self.request_metrics = RequestMetrics(lambda: self.now_s)
         self.new_partitions = SimpleNamespace(missing=lambda partitions: [])
 
     def begin(self, request, body, *, packed):

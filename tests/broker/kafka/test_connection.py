@@ -19,6 +19,7 @@ from ottla.broker.kafka.connection import Connection
 from ottla.broker.kafka.limits import Limits
 from ottla.broker.kafka.responses import JOINED_BYTES_MAX
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.observability.request_metrics import RequestMetrics
 
 from .kio_bytes import on_the_wire
 
@@ -74,6 +75,8 @@ class FakeDoor:
         self.has_room: asyncio.Event | None = None
         self.stays = True
         self.must_log_in = False
+        self.now_s = 1.0
+        self.request_metrics = RequestMetrics(lambda: self.now_s)
         self.partial = 0
         self.unsent_bytes = 0
 

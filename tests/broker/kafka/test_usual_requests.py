@@ -1,5 +1,6 @@
 """The short paths of Produce and Fetch answer exactly as the general code does, or leave the request to that."""
 
+import asyncio
 import random
 import struct
 import time
@@ -51,7 +52,7 @@ class Paths:
 
     def _switched(self, short: Any) -> Any:
         def switched(view: Any, *arguments: Any) -> Any:
-            self.view = view
+            self.view, self._loop = view, asyncio.get_running_loop()
             self.handled += 1  # first, because the response may be sent during the call
             result = short(view, *arguments) if self.is_on else None
             self.handled -= result is None
@@ -60,7 +61,10 @@ class Paths:
         return switched
 
     def counted(self, topic: str) -> Counter[str]:
-        """Return the node's counters of traffic."""
+        """Return the node's counters of traffic. They are read on its loop, since it counts after it has responded."""
+        return asyncio.run_coroutine_threadsafe(self._counted(topic), self._loop).result()
+
+    async def _counted(self, topic: str) -> Counter[str]:
         api = self.view.api
         replica = next(each for each in api._manager.replicas.values() if each.name.topic == topic)
         found = Counter({name: getattr(replica.traffic, name) for name in Traffic.__slots__ if name != "before"})
@@ -166,7 +170,7 @@ def test_fetches_get_the_same_bytes_on_both_paths(filled: UUID, raw: Raw, paths:
         short, counted = paths.exchange(raw, frame, "filled", is_on=True)
         outcomes[short == DECLINED] += 1
         if short == DECLINED:
-            assert not counted
+            assert counted == {"fetch": 1}, "only the response DECLINED is counted"
             continue
         general, expected = paths.exchange(raw, frame, "filled", is_on=False)
         assert short == general, frame
