@@ -52,6 +52,7 @@ class PendingProduce(BegunProduce):
         self._request = request
         self._may_be_forgotten = may_be_forgotten
         self._over = False
+        self._has_waited = False  # since the request was authorized
         self._results: list[ProduceResult | None] = [None] * len(request.partitions)
         self._waiting: dict[Replica, int] = {}
         self._waiting_for: dict[Replica, ProduceResult] = {}
@@ -79,10 +80,12 @@ class PendingProduce(BegunProduce):
                 self._passed(index, target, replica, outcome)
             else:
                 self._gate.defer(replica, batch, self._source, partial(self._passed, index, target, replica))
+        self._has_waited = True
 
     def defer(self, replica: Replica, batch: memoryview) -> None:
         """Append the request's only batch later. The fast path has found that it must wait at the gate."""
         self.deferred += 1
+        self._has_waited = True
         self._gate.defer(replica, batch, self._source, partial(self._passed, 0, self._request.partitions[0], replica))
 
     def refused(self) -> list[tuple[int, ProduceResult]]:
@@ -138,12 +141,25 @@ class PendingProduce(BegunProduce):
         try:
             if refused is not None:
                 raise refused
+            if self._has_waited:
+                self._authorize(replica, batch)
             self._append_one(index, target, batch, replica)
         except Refused as why:
             replica.traffic.refused_batches += 1
             self._results[index] = self._refused(target, replica, why)
         if not self._waiting and not self.deferred:
             self._finish()
+
+    def _authorize(self, replica: Replica, batch: memoryview) -> None:
+        """Raise Refused if the client has lost a permission while its batch waited to be appended."""
+        name, may = self._request.transactional_id, self._source.is_permitted
+        in_transaction = name and self._transactions is not None and self._transactions.concerns(batch)
+        if in_transaction and not may("write", "transactional-id", name):
+            error = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            raise Refused(error, f"the permission to write with the transactional id {name} was revoked")
+        if not may("write", "topic", replica.name.topic):
+            error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            raise Refused(error, f"the permission to write to {replica.name.topic} was revoked")
 
     def _append_one(self, index: int, target: ProducePartition, batch: memoryview, replica: Replica) -> None:
         need_all = self._request.acks == ACKS_ALL

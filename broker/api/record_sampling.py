@@ -16,6 +16,7 @@ import structlog
 
 from ottla.log.batch.batch_format import CODEC_MASK
 from ottla.log.batch.records import RecordBatch
+from ottla.raft.metadata.security.state import Operation, ResourceType
 
 log = structlog.get_logger(__name__)
 
@@ -31,15 +32,25 @@ FAULTY_CLIENTS_MAX = 10_000
 
 
 class BatchSource:
-    """A connection that sends batches."""
+    """A connection that sends batches. ``permits`` decides about its permissions; None allows everything."""
 
-    __slots__ = ("batches", "client_id", "has_dropped", "host")
+    __slots__ = ("_permits", "batches", "client_id", "has_dropped", "host")
 
-    def __init__(self, host: str = "", client_id: str = "") -> None:
+    def __init__(
+        self,
+        host: str = "",
+        client_id: str = "",
+        permits: Callable[[Operation, ResourceType, str], bool] | None = None,
+    ) -> None:
+        self._permits = permits
         self.host = host
         self.client_id = client_id
         self.batches = 0  # the number that the sampler has seen
         self.has_dropped = False  # a batch with acks=0 was refused
+
+    def is_permitted(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
+        """Return whether the client may do this now."""
+        return self._permits is None or self._permits(operation, resource_type, name)
 
 
 class RecordSampler:

@@ -16,13 +16,15 @@ from ottla.client.consumer import Consumer, ConsumerRecord
 from ottla.client.errors import OttlaError
 
 from .event_ids import PARTITIONS_MAX, id_of_positions, id_of_record
-from .logins.entrance import current_caller
+from .logins.entrance import current_caller, when_revoked
 from .measuring import count_errors
 from .quotas import sending
 
 log = structlog.get_logger(__name__)
 
 SSE = "text/event-stream"
+HEADERS = {"Content-Type": SSE, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+"""Without the last one, nginx holds events back until its buffer is full."""
 RETRY_MS = 2_000
 """A browser reconnects after this time."""
 NEVER_MS = 2**31 - 1
@@ -55,7 +57,7 @@ class EventStream:
         one: bool,
         show: Callable[[ConsumerRecord], dict[str, Any]],
     ) -> None:
-        self.response = web.StreamResponse(headers={"Content-Type": SSE, "Cache-Control": "no-store"})
+        self.response = web.StreamResponse(headers=HEADERS)
         self._request = request
         self._consumer = consumer
         self._topic_id = topic_id
@@ -68,18 +70,30 @@ class EventStream:
     async def run(self, limit: int | None, gaps: list[dict[str, int]]) -> None:
         """Send events until the reader disconnects or has received ``limit`` records. ``gaps`` are sent first."""
         await self.response.prepare(self._request)
+        when_revoked(self._end_with)
         try:
             await self._write(self._opening() + b"".join(_event("gap", gap) for gap in gaps))
             await self._pump(limit)
             await self._write(f"retry: {NEVER_MS}\n\n".encode())
         except OttlaError as error:
             current_caller().note_refusal(error)
-            count_errors([error.code])
+            await self._end_with(error)
+        except ReaderStalled:
+            self._abort()
+
+    async def _end_with(self, error: OttlaError) -> web.StreamResponse:
+        """Send the last event, which has the error."""
+        count_errors([error.code])
+        try:
             await self._write(_event("error", {"code": error.code, "detail": str(error)}))
         except ReaderStalled:
-            log.info("event stream closed: its reader accepts no data", peer=self._request.remote)
-            if self._request.transport is not None:
-                self._request.transport.abort()
+            self._abort()
+        return self.response
+
+    def _abort(self) -> None:
+        log.info("event stream closed: its reader accepts no data", peer=self._request.remote)
+        if self._request.transport is not None:
+            self._request.transport.abort()
 
     def _opening(self) -> bytes:
         """Return the first event: when to reconnect, and from which id if no record has arrived until then."""

@@ -91,7 +91,8 @@ class DataStream:
         self._api = api
         self._checks = checks  # None: the client may do everything
         peer = stream.transport.get_extra_info("peername")
-        self._source = BatchSource(str(peer[0]) if peer else "", "ottla")
+        permits = None if checks is None else checks.caller.is_permitted
+        self._source = BatchSource(str(peer[0]) if peer else "", "ottla", permits)
         self._caller = caller = None if checks is None else checks.caller
         self._quota = ClientQuota(api, caller)
         is_node = caller is not None and caller.program == BY_HTTP

@@ -29,6 +29,7 @@ class Caller(BatchSource):
     __slots__ = (
         "access",
         "certified",
+        "granted",
         "has_tls",
         "is_member",
         "listener",
@@ -55,6 +56,7 @@ class Caller(BatchSource):
         self.is_member = False  # it has sent requests of a group's member on this connection
         self.pause_ms = 0  # for so long the connection must not be read, because of the client's quotas
         self.access: Access | None = None  # None: everything is allowed
+        self.granted: set[tuple[Operation, ResourceType, str]] | None = None  # to the request that is being answered
 
     @property
     def login(self) -> Login | None:
@@ -110,7 +112,10 @@ class Caller(BatchSource):
         With ``or_cluster``, the same permission for the cluster is enough.
         """
         access = self.access
-        return access is None or access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
+        permitted = access is None or access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
+        if permitted and self.granted is not None and not or_cluster:
+            self.granted.add((operation, resource_type, name))
+        return permitted
 
     def may(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """Return whether the client may do this, by the newest ACLs. Nothing is noted, so use this to filter."""

@@ -16,7 +16,7 @@ from .codec.header import Header
 from .codec.refusals import refused_element
 from .enforcement import complete, narrow, require
 from .hidden_parts import without_hidden_parts
-from .permissions import PERMISSIONS, Each, Need, Whole
+from .permissions import CHANGES, PERMISSIONS, Each, Need, Whole
 from .versions import ApiKey
 from .view import BrokerView
 
@@ -33,12 +33,40 @@ async def answer_checked(
     header: Header,
     request: Entity,
 ) -> Answer:
-    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises Refused."""
+    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises Refused.
+
+    A request that loses a permission while it waits begins again, and so gets the response that a new one would get.
+    ShareFetch cannot be repeated within its session, so its handler does this itself.
+    """
+    key, handle = header.key, partial(handler, view, caller, header)
+    if caller.access is None or key in CHANGES or key is ApiKey.SHARE_FETCH:
+        return await _answer_in_mode(view, caller, key, request, handle)
+    while True:
+        caller.granted = set()
+        try:
+            with caller.access.in_flight.while_authorized(partial(_still_granted, caller, caller.is_checked)):
+                return await _answer_in_mode(view, caller, key, request, handle)
+        except _Revoked:
+            continue
+        finally:
+            caller.granted = None
+
+
+class _Revoked(Exception):
+    """A request that waits may not be authorized any more."""
+
+
+def _still_granted(caller: Caller, was_checked: bool) -> None:
+    if caller.is_checked and not (was_checked and all(caller.may(*each) for each in caller.granted or ())):
+        raise _Revoked
+
+
+async def _answer_in_mode(view: BrokerView, caller: Caller, key: ApiKey, request: Entity, handle: Handle) -> Answer:
     if caller.is_checked:
-        return await answer_permitted(view, caller, header.key, request, partial(handler, view, caller, header))
+        return await answer_permitted(view, caller, key, request, handle)
     if caller.is_tried:
-        await try_out(view, caller, header.key, request)
-    return await handler(view, caller, header, request)
+        await try_out(view, caller, key, request)
+    return await handle(request)
 
 
 async def answer_permitted(view: BrokerView, caller: Caller, key: ApiKey, request: Entity, handle: Handle) -> Answer:

@@ -141,6 +141,7 @@ class KafkaDoor:
             self.must_log_in, self._is_trial = logins.access.is_on, logins.access.mode == "trial"
             for connection in [each for each in self._connections if logins.has_ended(each.caller)]:
                 connection.hang_up()
+            logins.access.in_flight.security_changed()
             self._polls.answer_now()  # a waiting reader may have lost its permission
 
     def stop_listening(self) -> None:

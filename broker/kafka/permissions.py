@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
+from ..security.reauthorization import CHANGING
 from .versions import ApiKey
 
 ERRORS: Mapping[ResourceType, ErrorCode] = {
@@ -103,7 +104,7 @@ PERMISSIONS: Mapping[ApiKey, tuple[Need, ...]] = {
     ApiKey.STREAMS_GROUP_HEARTBEAT: (_READ_GROUP, InItsCode("describe", "topic"), InItsCode("create", "topic")),
     ApiKey.OFFSET_COMMIT: (_READ_GROUP, _READ_TOPICS),
     ApiKey.OFFSET_FETCH: (InItsCode("describe", "group"), InItsCode("describe", "topic")),
-    ApiKey.SHARE_FETCH: (_READ_GROUP, _READ_QUEUES),
+    ApiKey.SHARE_FETCH: (_READ_GROUP, InItsCode("read", "topic")),  # for all partitions of its session
     ApiKey.SHARE_ACKNOWLEDGE: (_READ_GROUP, _READ_QUEUES),
     # administration of groups
     ApiKey.LIST_GROUPS: (Shown("describe", "group", "groups", "group_id", or_cluster=True),),
@@ -162,3 +163,15 @@ PERMISSIONS: Mapping[ApiKey, tuple[Need, ...]] = {
     ApiKey.DESCRIBE_CLIENT_QUOTAS: (_DESCRIBE_CONFIGS,),
     ApiKey.ALTER_CLIENT_QUOTAS: (Whole("alter-configs", "cluster"),),
 }
+
+CHANGES = frozenset(
+    {
+        *(ApiKey.OFFSET_COMMIT, ApiKey.LEAVE_GROUP, ApiKey.SHARE_ACKNOWLEDGE, ApiKey.ALTER_SHARE_GROUP_OFFSETS),
+        *(
+            key
+            for key, needs in PERMISSIONS.items()
+            if any(getattr(need, "operation", "") in CHANGING for need in needs)
+        ),
+    }
+)
+"""Requests that change something. They run to their end even if they lose their permission."""

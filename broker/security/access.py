@@ -11,6 +11,7 @@ from ..config import is_loopback
 from .accounts import NO_ROLES
 from .acl_text import entry_text
 from .authorizer import Authorizer
+from .reauthorization import Reauthorization
 from .security_log import SecurityLog
 from .trial import Asking, Lack
 
@@ -41,6 +42,7 @@ class Access:
 
     def __init__(self, security: Callable[[], Security], log: SecurityLog | None = None) -> None:
         self.log = log or SecurityLog(SystemClock())
+        self.in_flight = Reauthorization()
         self._security = security
         self._indexed = NO_SECURITY
         self._looked_through, self._names_hosts = NO_SECURITY.acls, False

@@ -1,6 +1,8 @@
 """The sender of a request, and what it may do."""
 
 import hashlib
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Any
 
 from ottla.protocol.errors import OttlaError
@@ -110,6 +112,10 @@ class Caller:
         if self.is_node or (resource_type == "transactional-id" and name.startswith(own_transactions(self.principal))):
             return True
         return self._access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
+
+    def while_authorized(self, authorize: Callable[[], None]) -> AbstractContextManager[None]:
+        """See Reauthorization.while_authorized."""
+        return self._access.in_flight.while_authorized(authorize)
 
     def may(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """Return whether the caller may do this, by the newest ACLs. Nothing is noted, so use this to filter."""

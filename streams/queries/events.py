@@ -15,6 +15,8 @@ from .questions import Part, Span
 from .texts import shown, to_json
 
 EVENTS = "text/event-stream"
+HEADERS = {"content-type": EVENTS, "cache-control": "no-store", "x-accel-buffering": "no"}
+"""Without the last one, nginx holds events back until its buffer is full."""
 STREAMS_MAX = 200
 KEEP_ALIVE_S = 15.0
 """How often an idle stream gets a comment, which shows proxies and the client that it is alive."""
@@ -119,7 +121,7 @@ class Events:
         """Send changes until the client disconnects. ``present`` returns entries to send first."""
         if sum(len(feed.readers) for feed in self._feeds.values()) >= STREAMS_MAX:
             raise OttlaError("this worker has reached its limit of event streams.", code="OTTLA-TOO-MANY-STREAMS")
-        response = web.StreamResponse(headers={"content-type": EVENTS, "cache-control": "no-store"})
+        response = web.StreamResponse(headers=HEADERS)
         async with self._reader(spec.changelog, spans) as reader:
             if present is not None:
                 reader.take((await present()).entries)

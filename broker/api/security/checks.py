@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, get_args
 
 from msgspec.structs import replace
@@ -36,7 +37,7 @@ from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...replication.replica import Refused
 from ...security.caller import Caller
-from .permissions import PERMISSIONS, Need, Shown
+from .permissions import PERMISSIONS, Need, Shown, is_change
 
 Answer = tuple[Response, Sequence[Content]]
 Begin = Callable[[Request, memoryview], Awaitable[Answer]]
@@ -121,9 +122,13 @@ class Checks:
             self._require(request)
             if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
                 request = self._without_hidden_matches(request, request.subscribed_topic_regex)
+            if is_change(request):
+                response, parts = await self._begin(request, NOTHING)
+            else:
+                with self.caller.while_authorized(partial(self._require, request)):
+                    response, parts = await self._begin(request, NOTHING)
         except Refused as refused:
             return ErrorResponse(refused.error, str(refused)), []
-        response, parts = await self._begin(request, NOTHING)
         return self._visible(request, response), parts
 
     def _is_own(self, request: AddTokenRequest) -> bool:
@@ -194,7 +199,7 @@ class Checks:
         if named is None:
             topics = tuple(topic for topic in response.topics if may("describe", "topic", topic.name))
             return replace(response, topics=topics)
-        found = {topic.name: topic for topic in response.topics}
+        found = {topic.name: topic for topic in response.topics if may("describe", "topic", topic.name)}
         if request.allow_auto_create:
             response = await self._create_missing(request, response, found)
         shown = (found.get(name) or self._hidden(name, "describe") for name in named)

@@ -17,11 +17,14 @@ from ottla.protocol import (
     schemas,
     transactions,
 )
-from ottla.protocol.backup.requests import BackupRequest
+from ottla.protocol.backup.requests import BackupMadeRequest, BackupRequest
+from ottla.protocol.backup.restoring import RestoreLogRequest, RestoreQueueRequest
 from ottla.protocol.security import acls, logins, quotas, trial, users
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
+
+from ...security.reauthorization import CHANGING
 
 Names = Callable[[Any, MetadataImage], Iterable[str | None]]
 """Returns the names of the resources in a request. None stands for a topic id that this node does not know."""
@@ -311,3 +314,17 @@ PERMISSIONS: Mapping[type, Row] = {
     quotas.ListQuotasRequest: (Need("describe-configs", "cluster", _cluster),),
     trial.ListRefusalsRequest: (_DESCRIBE_CLUSTER, Need("alter", "cluster", _if_forgotten)),
 }
+
+_CHANGES = frozenset(
+    {
+        *(groups.OffsetCommitRequest, groups.LeaveGroupRequest, groups.AlterShareOffsetsRequest),
+        *(queues.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
+        *(BackupMadeRequest, RestoreLogRequest, RestoreQueueRequest),
+        *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),
+    }
+)
+
+
+def is_change(request: object) -> bool:
+    """Return whether a request changes something, so that it runs to its end even if it loses its permission."""
+    return request.method != "GET" if isinstance(request, schemas.SchemasRequest) else type(request) in _CHANGES

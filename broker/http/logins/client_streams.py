@@ -134,6 +134,7 @@ class ClientStreams:
 
     def security_changed(self) -> None:
         """End the streams of clients who must log in again. Requests that have been started get a moment."""
+        self._logins.access.in_flight.security_changed()  # also the other requests of the HTTP port
         loop = asyncio.get_running_loop()
         for data, (caller, was_checked, *_) in self._open.items():
             if caller.has_ended or (caller.is_checked and not was_checked):

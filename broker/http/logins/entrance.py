@@ -1,7 +1,9 @@
 """Finds out who sends each HTTP request, and refuses what the caller may not do."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
+from functools import partial
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -9,11 +11,14 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.errors import OttlaError
 from ottla.protocol.security.refusals import refusal_text
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
+from ottla.raft.metadata.security.state import ResourceType
 from ottla.raft.peers.http_body import BodyTooLarge, read_body
 from ottla.wire.tls import certified_user
 
+from ...api.security.checks import ERRORS
 from ...observability.connected_clients import OpenConnection
 from ...observability.request_metrics import current_timing
 from ...security.accounts import LoginFailed
@@ -23,10 +28,12 @@ from ...security.plain import TooManyLogins
 from ...security.trial import TEXT_MAX
 from ..problem import problem
 from ..streams import STREAM_PATH
-from .routes import CHANGE_ACCESS, ROUTES, Rule
+from .routes import CHANGE_ACCESS, DELIVERING, ROUTES, Rule
 from .web_pages import refuse_other_names, refuse_other_pages
 
 _caller: ContextVar[Caller] = ContextVar("caller")
+EndStream = Callable[[OttlaError], Awaitable[web.StreamResponse]]
+_end_stream: ContextVar[EndStream | None] = ContextVar("end_stream", default=None)
 TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
 FAILED = "OTTLA-AUTHENTICATION-FAILED"
 NOT_LOGGED_IN = "this cluster serves only clients that log in"
@@ -50,6 +57,38 @@ class _Login(msgspec.Struct, forbid_unknown_fields=True):
 def current_caller() -> Caller:
     """Return who sent the request that is being handled."""
     return _caller.get()
+
+
+def when_revoked(end: EndStream) -> None:
+    """Let ``end`` complete the response that has begun if the current request loses its permission."""
+    _end_stream.set(end)
+
+
+class _Revoked(OttlaError):
+    """A request has lost its permission."""
+
+
+def _authorize(request: web.Request, caller: Caller, resources: tuple[ResourceType, ...]) -> None:
+    for resource in resources:
+        if not caller.is_permitted("read", resource, name := request.match_info[resource]):
+            why = refusal_text(caller.principal, "read", resource, name)
+            raise _Revoked(f"{why}.", code=ERRORS[resource].stable_code)
+
+
+async def _deliver(
+    handler: Handler, caller: Caller, resources: tuple[ResourceType, ...], request: web.Request
+) -> web.StreamResponse:
+    """Handle a request that delivers records, for as long as the caller may read them."""
+    _end_stream.set(None)
+    try:
+        with caller.while_authorized(partial(_authorize, request, caller, resources)):
+            return await handler(request)
+    except _Revoked as error:
+        if (end := _end_stream.get()) is not None:
+            return await end(error)
+        if request.writer.output_size and request.transport is not None:
+            request.transport.abort()  # the response has begun
+        raise
 
 
 class _Open(NamedTuple):
@@ -120,6 +159,8 @@ class Entrance:
                 code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code
                 return problem(403, code, refusal_text(caller.principal, operation, "cluster", CLUSTER))
         _caller.set(caller)
+        if resources := DELIVERING.get((method, resource.canonical)):
+            handler = partial(_deliver, handler, caller, resources)
         return await self._handle(request, caller, handler)
 
     async def _handle_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ottla.raft.metadata.security.state import Operation
+from ottla.raft.metadata.security.state import Operation, ResourceType
 
 
 class Rule(Enum):
@@ -129,6 +129,17 @@ ROUTES: Mapping[tuple[str, str], Rule | OfCluster] = {
     ("GET", "/v1/node"): OfCluster("describe"),
 }
 """By method and path. HEAD counts as GET."""
+
+DELIVERING: Mapping[tuple[str, str], tuple[ResourceType, ...]] = {
+    ("GET", "/v1/topics/{topic}/records"): ("topic",),
+    ("GET", "/v1/topics/{topic}/records/{partition}/{offset}/value"): ("topic",),
+    ("GET", "/v1/topics/{topic}/search"): ("topic",),
+    ("POST", f"{_QUEUE}/leases"): ("topic", "group"),
+}
+"""Requests that deliver records. They end when the caller loses ``read`` for one of these resources in their path.
+
+The checks of the other nodes are not enough for this, since the handlers read ahead.
+"""
 
 REST = tuple(list(ROUTES)[list(ROUTES).index(("GET", "/openapi.json")) : list(ROUTES).index(("GET", REGISTRY_PATH))])
 """Requests that the table of the REST API describes (rest/table.py). It is loaded with the first one."""

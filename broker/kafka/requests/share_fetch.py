@@ -11,11 +11,12 @@ from ottla.raft.metadata.security.quotas import CONSUME
 
 from ...control.queue_messages import SharePartitionKey
 from ...queue.job import Settled, Taken
-from ...queue.orders import Order, Said
+from ...queue.orders import Order, Said, Took
 from ...replication.replica import Refused
 from ..caller import Caller
 from ..codec.entities import Entity, Fields, duration, field, id_of, milliseconds, uuid_of
 from ..codec.header import Header
+from ..enforcement import require
 from ..share_sessions import FINAL, FIRST, ShareSession
 from ..throttling import charge
 from ..versions import ApiKey
@@ -64,26 +65,58 @@ async def share_fetch(view: BrokerView, caller: Caller, header: Header, request:
     except Refused as refused:
         return _refusal(refused)
     _update(session, request)
+    keys = _keys(group, session)
+    denied = _denied(view, caller, keys)
+    acks = [Acks(ack.key, [], denied[ack.key].error) if ack.key in denied else ack for ack in acks]
     said = [each for ack in acks for each in ack.said]
     if epoch == FINAL:
         errors = await view.api.queues.settle(said)
-        await view.api.queues.release(_keys(group, session), member)
+        await view.api.queues.release(keys, member)
         return _answer(view, caller, group, {}, {}, _ack_errors(acks, errors))
     only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
     order = Order(
-        _keys(group, session),
+        tuple(key for key in keys if key not in denied),
         member,
         0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
         min(request.max_bytes, RESPONSE_BYTES_MAX),
-        0 if only_acknowledges else milliseconds(request.max_wait) / 1000,
+        0 if only_acknowledges or denied else milliseconds(request.max_wait) / 1000,
         careful=True,
         whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
     )
-    took = await view.api.queues.take(order, said)
+    try:
+        took = await _take_while_authorized(view, caller, group, order, said)
+    except Refused as refused:
+        if refused.error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            return _refusal(refused)
+        took = Took([], _denied(view, caller, order.keys), [], (refused.error,) * len(said))
     records = {each.served.key: (each.taken, b"".join(each.batches)) for each in took.handfuls}
     charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
-    failed = {key: error for key, error in took.refused.items() if error.error not in _HIDDEN}
+    failed = {key: error for key, error in took.refused.items() if error.error not in _HIDDEN} | denied
     return _answer(view, caller, group, records, failed, _ack_errors(acks, took.settled))
+
+
+def _denied(view: BrokerView, caller: Caller, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Refused]:
+    """Return the partitions of a session that the client may not read. A request names only those that are new."""
+    if not caller.is_judged:
+        return {}
+    topics = filter(None, map(view.image.topic_by_id, {key.topic_id for key in keys}))
+    denied = {topic.topic_id for topic in topics if not caller.is_permitted("read", "topic", topic.name)}
+    refused = Refused(ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not read this topic")
+    return {key: refused for key in keys if key.topic_id in denied}
+
+
+async def _take_while_authorized(view: BrokerView, caller: Caller, group: str, order: Order, said: list[Said]) -> Took:
+    """Acquire records. Raises Refused if the client loses a permission meanwhile."""
+
+    def authorize() -> None:
+        require(caller, "read", "group", group)
+        for refused in _denied(view, caller, order.keys).values():
+            raise refused
+
+    if caller.access is None:
+        return await view.api.queues.take(order, said)
+    with caller.access.in_flight.while_authorized(authorize):
+        return await view.api.queues.take(order, said)
 
 
 async def share_acknowledge(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
