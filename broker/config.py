@@ -7,6 +7,7 @@ the file.
 
 import difflib
 import os
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -47,6 +48,8 @@ CLIENT_VARIABLES = frozenset(
 )
 """Environment variables of the command line and the SDK, which a node ignores."""
 
+_SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$")
+_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
 _PATHS = frozenset(
     {"data", "log_dirs", "secret_file", "secret_file_previous", "tls_cert", "tls_key", "tls_ca", "oauth_jwks"}
 )
@@ -121,9 +124,14 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
     chosen = {
         name: value
         for name, value in environment.items()
-        if name.startswith(ENVIRONMENT_PREFIX) and name not in CLIENT_VARIABLES
+        if name.startswith(ENVIRONMENT_PREFIX) and name not in CLIENT_VARIABLES and not _is_service_link(name, value)
     }
     return {_field(name.removeprefix(ENVIRONMENT_PREFIX).lower(), shown=name): v for name, v in chosen.items()}
+
+
+def _is_service_link(name: str, value: str) -> bool:
+    """Return whether Kubernetes has made this variable for a service whose name begins with ``ottla``."""
+    return bool(_SERVICE_LINK.search(name) or (name.endswith("_PORT") and _SERVICE_URL.match(value)))
 
 
 def _from_file(content: bytes, name: str) -> dict[str, Any]:

@@ -184,3 +184,21 @@ def test_an_ipv6_node_finds_itself(flags, brackets):
 def test_an_advertised_host_that_cannot_be_registered_is_refused_at_the_start():
     with pytest.raises(ConfigError, match=r"advertise has 256 characters\. Use at most 255"):
         load_settings({"advertise": "h" * 256, "insecure": True})
+
+
+def test_the_variables_of_a_kubernetes_service_are_no_settings():
+    links = {
+        "SERVICE_HOST": "10.0.0.11",
+        "SERVICE_PORT": "7080",
+        "SERVICE_PORT_HTTP": "7080",
+        "PORT": "tcp://10.0.0.11:7080",
+        "PORT_7080_TCP": "tcp://10.0.0.11:7080",
+        "PORT_7080_TCP_PROTO": "tcp",
+        "PORT_7080_TCP_PORT": "7080",
+        "PORT_7080_TCP_ADDR": "10.0.0.11",
+    }
+    environment = {f"{service}_{name}": value for service in ("OTTLA", "OTTLA_KAFKA") for name, value in links.items()}
+    assert load_settings({}, environment={**environment, "OTTLA_RACK": "a"}) == load_settings({"rack": "a"})
+    for name in ("OTTLA_PORT", "OTTLA_RAKC", "OTTLA_KAFKA_PORT"):
+        with pytest.raises(ConfigError, match=f"'{name}' is not a setting"):
+            load_settings({}, environment={**environment, name: "7080"})
