@@ -118,6 +118,7 @@ class Producer(SendsColumns[K, V]):
                 on_stored=self._on_stored,
                 on_failed=self._on_failed,
                 transaction=self._transaction,
+                wait_for_space=self._options.wait_for_space,
             )
         return self._sender
 

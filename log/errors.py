@@ -99,6 +99,9 @@ class StorageFull(LogError):
     Nothing was written. The log accepts writes again as soon as there is space.
     """
 
+    ADVICE = "free some space"
+    """The end of the message. By it, producers tell a full disk from a failed one, which has the same error code."""
+
     code = "KAFKA_STORAGE_ERROR"
 
 

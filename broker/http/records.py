@@ -70,7 +70,7 @@ class RecordsDoor:
         client = await self._get_client()
         async with self._opening:
             if self._producer is None:
-                self._producer = client.producer(linger_ms=0, delivery_timeout_s=30)
+                self._producer = client.producer(linger_ms=0, delivery_timeout_s=30, wait_for_space=False)
                 await self._producer.start()
             return self._producer
 

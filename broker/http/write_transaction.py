@@ -58,7 +58,9 @@ class TransactionWriter:
         refused = ""
         is_fenced = False
         try:
-            async with client.transaction(name, timeout_s=self._timeout_s, linger_ms=0) as transaction:
+            async with client.transaction(
+                name, timeout_s=self._timeout_s, linger_ms=0, wait_for_space=False
+            ) as transaction:
                 sending = (transaction.send(each.topic, *each.record) for each in records)
                 results = await asyncio.gather(*sending, return_exceptions=True)
                 if (failed := _first_failure(results)) is not None:

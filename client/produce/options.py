@@ -28,6 +28,7 @@ class ProducerOptions:
     * ``max_in_flight``: requests per broker, 1 to 5. To keep order without idempotence, a partition has only one.
     * ``delivery_timeout_s``: the time after which a record's future fails with DeliveryTimeout.
     * ``partitioner``: the function that chooses the partition of records with a key.
+    * ``wait_for_space``: retry while the leader's disk is full. With False, such records fail at once.
     """
 
     acks: str | int = "all"
@@ -40,6 +41,7 @@ class ProducerOptions:
     request_timeout_s: float = 30
     max_in_flight: int = 5
     partitioner: Partitioner = partition_for_key
+    wait_for_space: bool = True
 
     @property
     def acks_number(self) -> int:

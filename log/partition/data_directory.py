@@ -88,7 +88,7 @@ class DataDirectory:
         """Return the error that ``guarded`` would raise, for hot paths where a context manager costs too much."""
         if isinstance(error, OSError) and error.errno in NO_SPACE and not fatal:
             self._room = 0
-            return StorageFull(f"{self.path}: the disk is full ({error}); free some space")
+            return StorageFull(f"{self.path}: the disk is full ({error}); {StorageFull.ADVICE}")
         return self._failure(error)
 
     def _failure(self, cause: Exception) -> StorageFailed:
@@ -107,7 +107,7 @@ class DataDirectory:
         if free < size_bytes:
             raise StorageFull(
                 f"{self.path}: {max(0, free)} bytes are free above the reserve of {self.reserve_bytes}, "
-                f"{size_bytes} are needed; free some space"
+                f"{size_bytes} are needed; {StorageFull.ADVICE}"
             )
 
 

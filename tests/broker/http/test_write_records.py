@@ -140,3 +140,11 @@ def test_a_record_that_its_topic_deletes_is_named(topic: LocalCluster) -> None:
     with sync.connect(topic) as client:
         client.admin.alter_topic_config("t", {"retention.ms": -1})
     assert not any("warning" in one for one in json.loads(ask(topic, V1, body)))
+
+
+@pytest.mark.ottla_cluster(num_partitions=1, disk_reserve_bytes=1 << 50)
+def test_a_full_disk_refuses_records_instead_of_letting_them_time_out(ottla_cluster: LocalCluster) -> None:
+    for _ in range(2):  # the producer goes on after a refusal
+        status, problem = refusal(ottla_cluster, V1, b'{"value": {"data": 1}}')
+        assert (status, problem["code"], problem["retriable"]) == (503, "OTTLA-KAFKA-STORAGE-ERROR", True)
+        assert "free some space. The record was not stored" in str(problem["detail"])
