@@ -67,7 +67,9 @@ def no_connector(name: str) -> NotFound:
 async def _lag(client: Client, name: str) -> int | None:
     try:
         return (await client.admin.describe_group(f"connect-{name}")).lag
-    except OttlaError:  # it has not begun
+    except OttlaError as error:
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":  # otherwise it has not begun
+            talk(f"The lag is unknown: {error}")
         return None
 
 
@@ -77,7 +79,7 @@ def _print(each: Shown, lag: int | None, output: Output) -> None:
             "task": number,
             "state": str(task.state),
             "worker": task.worker_id,
-            "error": (task.trace or "").strip().rpartition("\n")[2],
+            "error": task.summary,
         }
         for number, task in each.tasks.items()
     ]

@@ -1,11 +1,15 @@
 """The state of connectors and tasks, and the slots of workers, as the topic of statuses has them."""
 
+import re
 from typing import Any, NamedTuple
 
 from ..tasks.supervisor import State
 from .placement import Task
 
 CONNECTOR, TASK, TOPIC, WORKER = "status-connector-", "status-task-", "status-topic-", "worker-"
+
+_GROUP_MARGIN = re.compile(r"^ +\| ?")
+"""The margin of the lines in the traceback of an exception group."""
 
 
 class Status(NamedTuple):
@@ -15,6 +19,13 @@ class Status(NamedTuple):
     worker_id: str
     version: str | None = None
     trace: str | None = None
+
+    @property
+    def summary(self) -> str:
+        """The first line of the error's message. Further lines are often only advice, as those of libpq."""
+        lines = [_GROUP_MARGIN.sub("", line) for line in (self.trace or "").strip("\n").splitlines()]
+        last_frame = max((number for number, line in enumerate(lines) if line.startswith('  File "')), default=-1)
+        return next((line for line in lines[last_frame + 1 :] if line and not line[0].isspace()), "")
 
 
 class Claim(NamedTuple):

@@ -97,7 +97,7 @@ def _workers(each: Shown) -> list[str]:
 
 
 def _error(task: Status) -> str:
-    return (task.trace or "").strip().rpartition("\n")[2]
+    return task.summary
 
 
 def _lag(now: Look, each: Shown) -> int | None:
