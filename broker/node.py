@@ -50,6 +50,7 @@ from .lifecycle.startup import (
     check_secrets_are_hidden,
     lock_directory,
     make_desk,
+    make_room,
     read_secret,
 )
 from .observability.cluster_state import ClusterState
@@ -141,6 +142,7 @@ class Node:
         """Start the node and wait until it is ready. Raises OttlaError with a code if it cannot start."""
         secret = read_secret(self.settings, self.storage)
         directory = lock_directory(self._stack, self.path, self.storage, self.chance)
+        make_room(self.settings, self.storage)
         desk = make_desk(self.settings, directory, secret, self.chance)
         joining = JoinDesk(secret)
         recovery = RecoveryDesk(secret, self.chance)
@@ -196,6 +198,7 @@ class Node:
         joining.assign = NodeIds(parts.channel, formed).assign
         self._serve(parts, run)
         await self._until_unfenced(parts)
+        await run.elect_returned()
         if self._kafka is not None:
             self._kafka.serve(parts, self.settings, secret, self.clock, self.chance, issued)
         if self._certificate is not None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
+from ottla.log.directory.ballast import restore_ballast
 from ottla.log.directory.directories import LogDirectories
 from ottla.log.directory.directory_identity import Owner
 from ottla.log.directory.manager import LogManager
@@ -187,6 +188,11 @@ class Parts(QuorumParts):
             reserve_bytes=settings.disk_reserve_bytes,
             producer_expiration_ms=settings.producer_id_expiration_ms,
         )
+
+    def restore_ballast(self) -> None:
+        """Write the ballast file again if it is missing and the disk has room. Blocks."""
+        if self.machine.image.feature_level >= 3:
+            restore_ballast(self._doors.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
     def _make_manager(self) -> ReplicaManager:
         return ReplicaManager(

@@ -27,6 +27,7 @@ async def checkpoint(parts: Parts, run_blocking: RunBlocking) -> None:
     def write() -> None:
         parts.logs.checkpoint_high_watermarks(marks)
         parts.logs.checkpoint_log_starts()
+        parts.restore_ballast()
 
     try:
         await run_blocking(write)

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from ottla.log.directory.ballast import release_ballast
 from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
@@ -15,14 +16,23 @@ from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import LogError, StorageFailed
 from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.data_directory import NO_SPACE
+from ottla.protocol.admin import MAX_PLACES
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
-from ottla.raft.metadata.commands import MAX_DAMAGED, MAX_INTACT, RegisterBroker3, RegisterBroker4
+from ottla.raft.metadata.commands import (
+    MAX_DAMAGED,
+    MAX_INTACT,
+    Election,
+    ElectLeaders,
+    RegisterBroker3,
+    RegisterBroker4,
+)
 from ottla.raft.metadata.image import Listener
 from ottla.raft.metadata.levels import level_of, level_to_use
-from ottla.raft.metadata.results import Refused, Registered
+from ottla.raft.metadata.results import PartitionsChanged, Refused, Registered
 from ottla.raft.peers.handshake import PeerIdentity
 
 from ..config import Settings
+from ..control.controller_channel import ControllerUnavailable
 from .assembly import Parts
 from .run_record import RunRecord, power_was_lost, read_run_record, was_unclean, write_run_record
 from .startup import NodeStopped
@@ -46,6 +56,7 @@ class RunRegistration:
         self._path = Path(settings.data)
         self._run_blocking = run_blocking
         self._record: RunRecord | None = None
+        self._returned: list[TopicIdPartition] = []
         self.broker_epoch: BrokerEpoch | None = None
         self.on_directory_failed: Callable[[], None] = lambda: None  # called once the node is registered
 
@@ -62,6 +73,8 @@ class RunRegistration:
         for path, problem in logs.broken.items():
             log.error("directory.offline", path=str(path), problem=problem)
         await self._parts.manager.open_all(self._parts.machine.image)
+        for manager in logs.returned:
+            log.warning("directory.returned", path=str(manager.path))
         for lost in logs.quarantined:
             log.error(
                 "partition.quarantined",
@@ -79,12 +92,13 @@ class RunRegistration:
         """
         parts = self._parts
         registration = self._with_machine(self._registration(port, listeners, unclean))
+        self._returned = self._sole_returned_replicas()
         result, index = await parts.channel.register(registration)
         if result == Refused("POLICY_VIOLATION", DECOMMISSIONED):
             raise _decommissioned()
         if not isinstance(result, Registered):
             raise NodeStopped(f"the quorum refused this node: {result}", code="OTTLA-REGISTRATION-REFUSED")
-        await self._run_blocking(parts.logs.damage_reported)
+        await self._when_there_is_space(self._note_registration)
         epoch = self.broker_epoch = result.broker_epoch
         # Written before any role is taken, because the next start needs it to judge this run.
         await self._write(RunRecord(epoch, self._storage.boot_id()))
@@ -94,12 +108,57 @@ class RunRegistration:
         parts.on_directory_failed = self.on_directory_failed
         parts.manager.activate(epoch)
 
+    def _note_registration(self) -> None:
+        self._parts.logs.damage_reported()
+        self._parts.restore_ballast()
+
+    def _returned_replicas(self) -> list[TopicIdPartition]:
+        """Return the replicas on disks that were missing in the last run. They may lack committed records."""
+        paths = {manager.path for manager in self._parts.logs.returned}
+        return [key for key, replica in self._parts.manager.replicas.items() if replica.log.directory.parent in paths]
+
+    def _sole_returned_replicas(self) -> list[TopicIdPartition]:
+        """Return those of them that are a partition's only replica, if nobody has led it since its log was lost.
+
+        No record was committed meanwhile, so they are complete. Call this before the registration changes the state.
+        """
+        parts, found = self._parts, []
+        for key in self._returned_replicas():
+            state, stored = parts.machine.image.partition(*key), parts.manager.replicas[key].log
+            has_led = bool(stored.log_end_offset or stored.epochs.entries)  # unlike a log that replaced a lost one
+            if state is None:
+                continue  # its topic was deleted meanwhile
+            has_candidate = state.isr or state.elr or state.last_known_leader is not None
+            if has_led and state.replicas == (parts.node_id,) and not has_candidate:
+                found.append(key)
+        return found
+
+    async def elect_returned(self) -> None:
+        """Let the complete logs on a disk that was mounted late lead again. The node must be unfenced.
+
+        The quorum regards these logs as lost, so this is an unclean election. If it fails, an operator can repeat it.
+        """
+        parts = self._parts
+        for first in range(0, len(self._returned), MAX_PLACES):
+            elections = tuple(Election(*key) for key in self._returned[first : first + MAX_PLACES])
+            body = ElectLeaders(elections, True, parts.node_id)
+            try:
+                result, _ = await parts.channel.submit(body, self._settings.request_timeout_ms / 1000)
+            except (ControllerUnavailable, TimeoutError) as error:
+                log.error("directory.not_elected", partitions=len(elections), problem=str(error))
+                return
+            if isinstance(result, PartitionsChanged) and not result.failed:
+                log.info("directory.elected", partitions=result.changed)
+            else:
+                log.error("directory.not_elected", partitions=len(elections), problem=str(result))
+
     def _registration(self, port: int, listeners: Iterable[Listener], unclean: bool) -> RegisterBroker3:
         parts, manager = self._parts, self._parts.manager
         offline = manager.out_of_service()[:MAX_DAMAGED]
         damaged = {
             *(key for key, error in manager.offline.items() if not isinstance(error, StorageFailed)),
             *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in parts.logs.quarantined),
+            *self._returned_replicas(),
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
@@ -171,10 +230,14 @@ class RunRegistration:
     async def _write(self, record: RunRecord) -> None:
         """Write the record of this run. If the disk is full, wait for space."""
         self._record = record
+        await self._when_there_is_space(lambda: write_run_record(self._storage, self._path, record))
+
+    async def _when_there_is_space(self, write: Callable[[], None]) -> None:
+        """Repeat a write while the disk is full, and free what can be freed."""
         is_reported = False
         while True:
             try:
-                await self._run_blocking(lambda: write_run_record(self._storage, self._path, record))
+                await self._run_blocking(write)
                 return
             except OSError as error:
                 if error.errno not in NO_SPACE:
@@ -182,7 +245,20 @@ class RunRegistration:
                 if not is_reported:
                     is_reported = True
                     log.warning("node.waiting_for_space", path=str(self._path), problem=str(error))
+            await self._run_blocking(self._free_space)
             await asyncio.sleep(FULL_PAUSE_S)
+
+    def _free_space(self) -> None:
+        """Delete the ballast, or else the files of deleted topics without their delay. The metadata is up to date."""
+        if release_ballast(self._storage, self._path):
+            log.warning("disk.ballast_released", path=str(self._path))
+            return
+        logs, image = self._parts.logs, self._parts.machine.image
+        for stray in logs.strays():
+            if image.topic_by_id(stray.topic_id) is None:
+                with suppress(OSError):  # the next round tries again
+                    logs.delete_stray(stray)
+                    log.info("replica.files_deleted", path=str(stray.path))
 
 
 def _decommissioned() -> NodeStopped:

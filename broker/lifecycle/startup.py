@@ -8,6 +8,7 @@ from pathlib import Path
 
 import structlog
 
+from ottla.log.directory.ballast import release_ballast
 from ottla.log.environment.chance import Chance
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.data_directory import NO_SPACE
@@ -92,6 +93,16 @@ def lock_directory(stack: ExitStack, path: Path, storage: Storage, chance: Chanc
         return stack.enter_context(open_directory(path, storage, chance))
     except IdentityRefused as refused:
         raise NodeStopped(refused.message, code=refused.code) from refused
+    except OSError as error:
+        raise disk_refused(path, error) from error
+
+
+def make_room(settings: Settings, storage: Storage) -> None:
+    """Delete the ballast if the disk is too full for what a start must write. Raises NodeStopped."""
+    path = Path(settings.data)
+    try:
+        if storage.free_bytes(path) < settings.disk_ballast_bytes and release_ballast(storage, path):
+            log.warning("disk.ballast_released", path=str(path))
     except OSError as error:
         raise disk_refused(path, error) from error
 

@@ -287,7 +287,7 @@ class ReplicaManager:
         key = TopicIdPartition(topic.topic_id, place.partition)
         replica = self.replicas.get(key)
         if self.local not in state.replicas:
-            self.offline.pop(key, None)
+            self._remove_offline(key, topic)
             if replica is not None:
                 self._remove(key, replica)
         elif replica is not None:
@@ -426,7 +426,7 @@ class ReplicaManager:
         current = self.image.topic_by_id(topic.topic_id)
         state = self.image.partition(topic.topic_id, name.partition)
         if current is None or state is None or self.local not in state.replicas:
-            await self._set_aside(replica)  # deleted or moved away while its log was opened
+            await self._set_aside(name, topic.topic_id)  # deleted or moved away while its log was opened
             return
         self.replicas[key] = replica
         replica.traffic = self.traffic.setdefault(name.topic, replica.traffic)
@@ -454,26 +454,32 @@ class ReplicaManager:
         self.traffic.pop(topic.name, None)
         for number in range(len(topic.partitions)):
             key = TopicIdPartition(topic.topic_id, number)
-            self.offline.pop(key, None)
+            self._remove_offline(key, topic)
             replica = self.replicas.get(key)
             if replica is not None:
                 self._remove(key, replica)
+
+    def _remove_offline(self, key: TopicIdPartition, topic: Topic) -> None:
+        """Forget an offline replica. If a full disk was the reason, its files are set aside, which frees space."""
+        if isinstance(self.offline.pop(key, None), StorageFull):
+            name = TopicPartition(topic.name, key.partition)
+            self._queue(name, lambda: self._set_aside(name, key.topic_id))
 
     def _remove(self, key: TopicIdPartition, replica: Replica) -> None:
         """Remove a replica that the image no longer assigns to this broker. Its directory is renamed, never deleted."""
         self._unfollow(replica)
         replica.leave()
         del self.replicas[key]
-        self._queue(replica.name, lambda: self._set_aside(replica))
+        self._queue(replica.name, lambda: self._set_aside(replica.name, replica.topic_id))
 
-    async def _set_aside(self, replica: Replica) -> None:
+    async def _set_aside(self, name: TopicPartition, topic_id: TopicId) -> None:
         """Rename the directory, in an executor because the caller applies the quorum's commands and must not block."""
         try:
-            await self._remover.remove(replica.name)
+            await self._remover.remove(name)
         except (LogError, OSError) as error:
-            log.error("partition.not_set_aside", partition=str(replica.name), problem=str(error))
+            log.error("partition.not_set_aside", partition=str(name), problem=str(error))
             return
-        log.info("partition.set_aside", partition=str(replica.name), topic_id=replica.topic_id)
+        log.info("partition.set_aside", partition=str(name), topic_id=topic_id)
 
     async def stop_syncing(self) -> None:
         """Stop all syncs because the node stops. Requests that wait for one are not acknowledged."""
@@ -524,4 +530,4 @@ class ReplicaManager:
 def _as_ours(error: LogError | OSError) -> LogError:
     if isinstance(error, LogError):
         return error
-    return StorageFull(str(error)) if error.errno in NO_SPACE else StorageFailed(str(error))
+    return StorageFull(f"{error}; {StorageFull.ADVICE}") if error.errno in NO_SPACE else StorageFailed(str(error))

@@ -19,7 +19,7 @@ from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
-from .directory_identity import Owner, claim, read_known, write_known
+from .directory_identity import META_FILE, Owner, claim, read_known, write_known
 from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray
 
@@ -29,6 +29,7 @@ class LogDirectories:
 
     ``broken`` has the directories that could not be opened, with the reason. ``lost`` has directories that the node
     once had and now misses. ``unused`` has the files that moves of an earlier run have left, which may be deleted.
+    ``returned`` has the directories that the last run regarded as lost, such as those of a disk that was not mounted.
     """
 
     def __init__(
@@ -38,6 +39,7 @@ class LogDirectories:
         lost: Sequence[str],
         remember: Callable[[], None],
         unused: Sequence[Path] = (),
+        returned: Sequence[LogManager] = (),
     ) -> None:
         """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost."""
         assert managers
@@ -46,12 +48,18 @@ class LogDirectories:
         self.broken = dict(broken)
         self.lost = list(lost)
         self.unused = list(unused)
+        self.returned = list(returned)
         self.on_failed: Callable[[LogManager], None] = _nothing
         self._registered = False  # once true, a partition without a directory is new
         self._lock = threading.Lock()  # several executors open logs
         self._homes: dict[TopicPartition, LogManager] = {}
         for manager in reversed(self.managers):
-            self._homes.update(dict.fromkeys(manager.on_disk(), manager))
+            if manager not in self.returned:
+                self._homes.update(dict.fromkeys(manager.on_disk(), manager))
+        for manager in self.returned:
+            for name in manager.on_disk():  # a log that has replaced it counts, unless that is still empty
+                if (home := self._homes.get(name)) is None or not home.was_written(name):
+                    self._homes[name] = manager
         self._held = Counter(self._homes.values())  # partitions by directory; changes with ``_homes``, under the lock
 
     @classmethod
@@ -72,18 +80,22 @@ class LogDirectories:
         """
         known, present = read_known(storage, data), dict[str, str]()
         managers: list[LogManager] = []
+        returned: list[LogManager] = []
         broken: dict[Path, str] = {}
         for path in paths:
             try:
                 manager = LogManager(
                     storage, path, clock, chance, reserve_bytes, producer_expiration_ms=producer_expiration_ms
                 )
+                was_claimed = storage.exists(path / META_FILE)
                 directory_id = claim(storage, path, owner, clock.now_ms())
             except OSError as error:
                 broken[path] = error.strerror or str(error)
                 continue
             present[directory_id] = str(path)
             managers.append(manager)
+            if was_claimed and known and directory_id not in known:
+                returned.append(manager)
         if not managers:
             raise StorageFailed("; ".join(f"{path}: {problem}" for path, problem in broken.items()))
         unopened = {str(path) for path in broken}
@@ -100,7 +112,7 @@ class LogDirectories:
             if known != kept | present:
                 write_known(storage, data, kept | present)
 
-        return cls(managers, broken, lost, remember, moves.unused)
+        return cls(managers, broken, lost, remember, moves.unused, returned)
 
     @property
     def healthy(self) -> list[LogManager]:
@@ -202,7 +214,7 @@ class LogDirectories:
     def set_aside_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
         """Rename partition directories that do not belong to ``current`` topics; returns the new names.
 
-        If two directories have the same partition, the one in the later directory is a stray too.
+        If two directories have the same partition, the one that does not count is a stray too.
         """
         aside: list[Path] = []
         for manager in self.healthy:

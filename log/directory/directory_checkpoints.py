@@ -56,6 +56,7 @@ class DirectoryCheckpoints:
         self.high_watermarks = self._high_watermark_file.read()
         self.recovery_points = self._recovery_point_file.read()
         self.unreported: Offsets = {}  # recovery points that lost logs had, until the loss is reported
+        self._stale: set[OffsetCheckpoint] = set()  # files that may have entries which ``forget`` has dropped
 
     def recovery_point(self, topic_partition: TopicPartition) -> Offset:
         """Return the log's recovery point; 0 if the log is an empty one that replaced a lost log."""
@@ -75,26 +76,47 @@ class DirectoryCheckpoints:
     def losses_reported(self) -> None:
         """Drop the recovery points of lost logs: the empty logs that replaced them are now known as such."""
         if self.unreported:
-            self.unreported.clear()
-            self.write_recovery_points()
+            reported, self.unreported = self.unreported, {}
+            try:
+                self.write_recovery_points()
+            except OSError:
+                self.unreported = reported  # so that the next call writes the file
+                raise
 
     def names(self) -> set[TopicPartition]:
         """Return the partitions that have an entry in a checkpoint."""
         return {*self.recovery_points, *self.high_watermarks, *self.log_starts, *self.first_dirty}
 
     def forget(self, names: Sequence[TopicPartition]) -> None:
-        """Remove all checkpoints of partitions, so that later logs of the same names do not get them."""
+        """Remove all checkpoints of partitions, so that later logs of the same names do not get them.
+
+        After an OSError the files may still have them. Every further call then writes these files, until it succeeds.
+        """
         _drop(self.unreported, names)
         if _drop(self.recovery_points, names):
-            self.write_recovery_points()
-        self._forget_high_watermarks(names)
-        if not any(name in self.log_starts or name in self.first_dirty for name in names):
+            self._stale.add(self._recovery_point_file)
+        if _drop(self.high_watermarks, names):
+            self._stale.add(self._high_watermark_file)
+        if not self._stale and not any(name in self.log_starts or name in self.first_dirty for name in names):
             return  # a new log does not wait for the lock
         with self._starts_lock:
             if _drop(self.log_starts, names):
-                self._log_start_file.write(lambda: dict(self.log_starts))
+                self._stale.add(self._log_start_file)
             if _drop(self.first_dirty, names):
-                self._cleaned_file.write(lambda: dict(self.first_dirty))
+                self._stale.add(self._cleaned_file)
+            self._rewrite(self._recovery_point_file, self._capture_recovery_points)
+            self._rewrite(self._high_watermark_file, lambda: dict(self.high_watermarks))
+            self._rewrite(self._log_start_file, lambda: dict(self.log_starts))
+            self._rewrite(self._cleaned_file, lambda: dict(self.first_dirty))
+
+    def _rewrite(self, file: OffsetCheckpoint, capture: Callable[[], Offsets]) -> None:
+        if file in self._stale:
+            self._stale.remove(file)  # before the write, because another thread may drop entries meanwhile
+            try:
+                file.write(capture)
+            except OSError:
+                self._stale.add(file)
+                raise
 
     def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
         """Write the checkpoints of a log that is about to move here."""

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Container, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +19,7 @@ from ..partition.checkpoint import (
     read_partition_metadata,
     write_clean_shutdown,
 )
-from ..partition.data_directory import UNSYNCED_BYTES_MAX, DataDirectory
+from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
@@ -192,6 +192,17 @@ class LogManager:
                 found[TopicPartition(match["topic"], int(match["partition"]))] = self._topic_id_in(self.path / name)
         return found
 
+    def was_written(self, topic_partition: TopicPartition) -> bool:
+        """Return whether the log in a partition's directory has ever had a record. It need not be open."""
+        directory = self.path / str(topic_partition)
+        segments = [name for name in self._storage.listdir(directory) if name.endswith(".log")]
+        if any(name.removesuffix(".log").strip("0") for name in segments):
+            return True
+        for name in segments:
+            with closing(self._storage.open(directory / name)) as file:
+                return file.size() > 0
+        return False
+
     def _topic_id_in(self, directory: Path) -> TopicId | None:
         with suppress(CorruptCheckpoint, NotADirectoryError):
             return read_partition_metadata(self._storage, directory)
@@ -215,7 +226,15 @@ class LogManager:
         A node that dies in ``remove`` leaves them. A later partition of such a name would count as lost.
         """
         unknown = [name for name in self._checkpoints.names() if name not in current]
-        self.forget(*(name for name in unknown if not self._storage.exists(self.path / str(name))))
+        self._forget_when_possible([name for name in unknown if not self._storage.exists(self.path / str(name))])
+
+    def _forget_when_possible(self, names: Sequence[TopicPartition]) -> None:
+        """Do what ``forget`` does, but tolerate a full disk: the files are written before the next log is created."""
+        try:
+            self.forget(*names)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
 
     def remove(self, *names: TopicPartition) -> Removals:
         """Close logs and rename their directories, after their topics were deleted or their replicas moved away.
@@ -232,7 +251,7 @@ class LogManager:
         if renamed := [name for name, outcome in outcomes.items() if isinstance(outcome, Path)]:
             try:
                 self._storage.sync_directory(self.path)
-                self.forget(*renamed)
+                self._forget_when_possible(renamed)
             except (LogError, OSError) as error:
                 outcomes |= dict.fromkeys(renamed, error)
         return outcomes

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from ottla.log.directory.ballast import release_ballast
 from ottla.log.environment.storage import File, Storage
 
 from .wal_format import (
@@ -208,6 +209,9 @@ class Segments:
             if error.errno not in _NO_SPACE:
                 raise
             segment.file.truncate(before)  # the next record must not follow a partial one
+            if release_ballast(self._storage, self._directory.parent.parent):  # the node's data directory
+                log.warning("the disk is full, so the ballast file was deleted to write %s", segment.path)
+                return self.append(record, synced)
             raise WalFull(f"the disk has no room for {len(data)} bytes in {segment.path}; free some space") from error
         segment.note(record)
         return segment.end

@@ -2,6 +2,7 @@
 
 import asyncio
 import subprocess
+from pathlib import Path
 
 import aiohttp
 import pytest
@@ -82,3 +83,49 @@ async def fill(node: NodeProcess, topic_id: str) -> tuple[int, ProduceResult]:
 async def read_all(client) -> int:
     async with client.consumer("t") as consumer:
         return len([record async for record in consumer.read_to_end()])
+
+
+def fill_up(disk: Path) -> None:
+    """Take the last free byte, as another program would."""
+    with (disk / "other-program").open("ab", buffering=0) as file, pytest.raises(OSError, match="No space"):  # noqa: PT012
+        while True:
+            file.write(bytes(1 << 16))
+
+
+@pytest.mark.parametrize("restarts", ["never", "before", "after"])
+async def test_deleting_a_topic_frees_a_disk_without_a_free_byte(small_disk, restarts):
+    options = ("--set", "disk.reserve.bytes=4000000", "--set", "log.cleaner.backoff.ms=100")
+    async with Cluster(small_disk, 1, *options) as cluster:
+        node = cluster.node(1)
+
+        async def restart() -> None:
+            await node.kill()
+            fill_up(small_disk)
+            await node.start()
+            await node.until_ready()
+
+        async with connect(cluster.servers) as client, client.producer() as producer:
+            await client.admin.create_topic("t", partitions=1)
+            await client.admin.create_topic("fat", partitions=1)
+            for topic in ("t", *["fat"] * 20):
+                await producer.send(topic, VALUE)
+        fill_up(small_disk)
+        if restarts == "before":
+            await restart()
+        async with connect(cluster.servers) as client:
+            if restarts == "never":
+                for number in range(60):  # more than the last page of the metadata log has room for
+                    await client.admin.alter_topic_config("t", {"retention.ms": 10**9 + number})
+            delay_ms = 3_600_000 if restarts == "after" else 0
+            await client.admin.alter_topic_config("fat", {"file.delete.delay.ms": delay_ms})
+            await client.admin.delete_topic("fat")
+        if restarts == "after":
+            for ballast in small_disk.glob("*/ballast"):
+                ballast.unlink()
+            await restart()
+        async with asyncio.timeout(60):
+            while list(small_disk.glob("*/logs/fat-*")) or not list(small_disk.glob("*/ballast")):
+                await asyncio.sleep(0.05)
+        async with connect(cluster.servers) as client, client.producer() as producer:
+            await producer.send("t", b"after")
+            assert await read_all(client) == 2

@@ -182,7 +182,7 @@ class SimulatedCluster:
             insecure=not self._secured,
             secret_file=str(SECRET_FILE) if self._secured else None,
             kafka=f"{member.address.partition(':')[0]}:{KAFKA_PORT}" if self._kafka else "off",
-            **self._settings,
+            **{"disk_ballast_bytes": 0, **self._settings},  # a simulated disk is in memory
         )
         member.node = node = Node(
             settings,

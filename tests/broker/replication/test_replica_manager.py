@@ -6,6 +6,7 @@ import pytest
 
 from ottla.broker.replication import replica_manager
 from ottla.broker.replication.replica import Refused
+from ottla.log.errors import StorageFull
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import (
@@ -180,6 +181,16 @@ async def test_setting_aside_does_not_wait_for_the_disk_where_images_are_applied
     assert broker.manager.replicas == {}
     await broker.manager.settled()
     assert broker.storage.changes > changes
+
+
+async def test_a_replica_that_a_full_disk_took_offline_is_set_aside_with_its_topic(quorum):
+    quorum.create("t", TOPIC, A)
+    broker = OneBroker(quorum)
+    await broker.start()
+    broker.manager.fail(broker.replica(), StorageFull("no room for its leader epoch"))
+    quorum.decide(DeleteTopic(TOPIC))
+    await broker.see()
+    assert [stray.topic_id for stray in broker.manager.logs.strays()] == [TOPIC]
 
 
 async def test_a_damaged_log_takes_only_its_replica_out_of_service(quorum):

@@ -217,3 +217,21 @@ def test_whoever_appends_to_a_failed_directory_has_it_looked_at() -> None:
     with pytest.raises(StorageFailed):
         directory.admit(1)
     assert looked == [True]
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_directory_that_returns_has_its_logs_back_unless_their_replacements_have_records(is_written: bool) -> None:
+    storage = CrashingStorage()
+    filled(storage)
+    without = opened(storage, ONE)
+    replacement = without.get_or_create(name(1), TOPIC_ID)
+    without.damage_reported()
+    if is_written:
+        replacement.append_as_leader(batch(5), E0)
+    without.write_clean_shutdown(BrokerEpoch(8))
+    for paths in ((ONE, TWO), (TWO, ONE)):
+        again = opened(storage.copy(), *paths)
+        assert [manager.path for manager in again.returned] == [TWO]
+        again.set_aside_strays({name(number): TOPIC_ID for number in range(4)})
+        assert again.get_or_create(name(1), TOPIC_ID).log_end_offset == (5 if is_written else 1)
+        assert again.get_or_create(name(3), TOPIC_ID).log_end_offset == 1

@@ -18,7 +18,7 @@ from ottla.log.errors import (
     StorageFull,
     UnknownProducerId,
 )
-from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicPartition
+from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.checkpoint import OffsetCheckpoint
 from tests.log.builders import DATA, OTHER_TOPIC_ID, PARTITION, TOPIC_ID, HandClock, batch, whole
 from tests.simulation.crashing_storage import CrashingStorage, SeededChance
@@ -384,3 +384,23 @@ def test_logs_forget_producers_after_the_managers_time(storage: CrashingStorage)
     log.append_as_leader(batch(1, producer=(2, 0, 0)), E0)
     with pytest.raises(UnknownProducerId):
         log.append_as_leader(batch(1, producer=(1, 0, 1)), E0)
+
+
+def test_a_log_is_removed_on_a_full_disk_and_its_checkpoints_never_reach_a_successor(storage: CrashingStorage) -> None:
+    manager, name = manager_of(storage), TopicPartition("full", 0)
+    log = manager.get_or_create(name, TOPIC_ID)
+    log.append_as_leader(batch(3), LeaderEpoch(0))
+    log.advance_log_start(Offset(2))
+    manager.checkpoint_high_watermarks({name: Offset(3)})
+    manager.write_clean_shutdown(BrokerEpoch(1))
+    storage.capacity = storage.used_bytes()
+    manager = manager_of(storage, reserve_bytes=0)
+    assert manager.set_aside_strays({}) == [stray.path for stray in manager.strays()] != []
+    manager.forget_removed(())
+    storage.capacity = None
+    other = TopicId("B" * 22)
+    manager.get_or_create(name, other).append_as_leader(batch(1), LeaderEpoch(0))
+    restarted = manager_of(storage.kill())
+    log = restarted.get_or_create(name, other)
+    assert (log.log_start_offset, log.log_end_offset, restarted.high_watermark(name)) == (0, 1, 0)
+    assert restarted.quarantined == []
