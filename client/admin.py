@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from ottla.log.environment.chance import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
@@ -35,6 +37,7 @@ from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
 from .administration.hanging_transactions import HangingTransactionList, abort_hanging, list_hanging
 from .administration.log_directories import DirectoryMoves, log_directories, move_to_directories
+from .administration.permissions import check_permission
 from .administration.queues import QueueDescription, describe_queue, pause_queue, set_queue
 from .administration.reassignment import Changed, ReplicaState, drain, elect, move, replica_states
 from .administration.security_admin import SecurityAdmin
@@ -83,13 +86,14 @@ class NodeDescription:
     """A node of the cluster. If it did not answer, ``details`` is None and ``problem`` has the reason.
 
     This is also so if another node answers at its address. If that belongs to another cluster, ``other_cluster`` has
-    the id of this cluster.
+    the id of this cluster. ``refused`` is true if the node answered, but the client lacks the permission.
     """
 
     endpoint: BrokerEndpoint
     details: DescribeNodeResponse | None
     problem: str | None
     other_cluster: str | None = None
+    refused: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,14 +121,30 @@ class Admin(GroupAdmin, SecurityAdmin):
         config: Mapping[str, object] | None = None,
     ) -> TopicMetadata:
         """Create a topic. None means the cluster's default. Raises TopicExists, ConfigError, RequestFailed."""
+        await self._change(
+            self._creation(name, partitions, replication, config), done_already=ErrorCode.TOPIC_ALREADY_EXISTS
+        )
+        return await self._cluster.current_topic(name)
+
+    async def validate_topic(
+        self,
+        name: str,
+        partitions: int | None = None,
+        replication: int | None = None,
+        config: Mapping[str, object] | None = None,
+    ) -> None:
+        """Raise the error that ``create_topic`` would raise, without creating the topic."""
+        await self._change(replace(self._creation(name, partitions, replication, config), validate_only=True))
+
+    def _creation(
+        self, name: str, partitions: int | None, replication: int | None, config: Mapping[str, object] | None
+    ) -> CreateTopicRequest:
         check_topic_name(name)
         for what, number in (("partitions", partitions), ("replication", replication)):
             if number is not None:
                 check_integer(what, number)
         configs = {key: text_of(value) for key, value in checked_configs(config or {}).items()}
-        request = CreateTopicRequest(name, partitions, replication, configs, self._change_id())
-        await self._change(request, done_already=ErrorCode.TOPIC_ALREADY_EXISTS)
-        return await self._cluster.current_topic(name)
+        return CreateTopicRequest(name, partitions, replication, configs, self._change_id())
 
     async def delete_topic(self, name: str, *, validate_only: bool = False) -> None:
         """Delete a topic with all its records. ``validate_only`` only checks whether that is allowed.
@@ -134,7 +154,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         check_topic_name(name)
         await self._change(
             DeleteTopicRequest(name, self._change_id(), validate_only),
-            done_already=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+            done_already=None if validate_only else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         )
         await self._cluster.refresh((name,))
 
@@ -199,11 +219,13 @@ class Admin(GroupAdmin, SecurityAdmin):
         described = (_describe(state, starts[state.partition], ends[state.partition]) for state in topic.partitions)
         return TopicDescription(topic.name, topic_id, dict(topic.configs), tuple(described))
 
-    async def delete_records(self, topic: str, offsets: Mapping[int, int | None]) -> dict[int, int]:
+    async def delete_records(
+        self, topic: str, offsets: Mapping[int, int | None], *, validate_only: bool = False
+    ) -> dict[int, int]:
         """Delete all records below these offsets. None means up to the current high watermark.
 
         The records are unreadable at once; their disk space is freed later. Returns the first available offset of each
-        partition.
+        partition. ``validate_only`` only checks the deletion.
 
         Raises TopicNotFound, and RequestFailed with OFFSET_OUT_OF_RANGE for offsets above the end, or POLICY_VIOLATION
         for a topic that is only compacted. Records of the other partitions are deleted nevertheless.
@@ -213,7 +235,9 @@ class Admin(GroupAdmin, SecurityAdmin):
         for number in offsets:
             if not 0 <= number < len(found.partitions):
                 raise TopicNotFound(f"{topic} has partitions 0 to {len(found.partitions) - 1}, not {number}.")
-        answers = await delete_records(self._cluster, found.topic_id, offsets, timeout_s=TIMEOUT_S)
+        answers = await delete_records(
+            self._cluster, found.topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
+        )
         for answer in answers.values():
             if isinstance(answer, OttlaError):
                 raise answer
@@ -234,13 +258,16 @@ class Admin(GroupAdmin, SecurityAdmin):
 
     # --- partitions and nodes ----------------------------------------------------------------------------------------
 
-    async def move_partitions(self, moves: Mapping[tuple[str, int], Sequence[int] | None]) -> Changed:
+    async def move_partitions(
+        self, moves: Mapping[tuple[str, int], Sequence[int] | None], *, validate_only: bool = False
+    ) -> Changed:
         """Start to move partitions, given as (topic, number), to these brokers, the preferred leader first.
 
         None cancels a move. The method returns when the quorum has accepted the moves. ``list_topics`` shows which
-        replicas are being added and removed. Raises TopicNotFound, RequestFailed.
+        replicas are being added and removed. ``validate_only`` only checks the moves.
+        Raises TopicNotFound, RequestFailed.
         """
-        return await move(self._cluster, moves)
+        return await move(self._cluster, moves, validate_only=validate_only)
 
     async def move_to_directories(
         self, node: int, moves: DirectoryMoves, *, validate_only: bool = False
@@ -263,23 +290,35 @@ class Admin(GroupAdmin, SecurityAdmin):
         return await log_directories(self._cluster, BrokerId(node))
 
     async def elect_leaders(
-        self, partitions: Iterable[tuple[str, int]], *, unclean: bool = False, leader: int | None = None
+        self,
+        partitions: Iterable[tuple[str, int]],
+        *,
+        unclean: bool = False,
+        leader: int | None = None,
+        validate_only: bool = False,
     ) -> Changed:
         """Elect the preferred replicas as leaders.
 
         With ``unclean``, if no replica of a partition can lead, ``leader`` or any live replica becomes leader, and
-        **acknowledged records may be lost**. Raises TopicNotFound, RequestFailed.
+        **acknowledged records may be lost**. ``validate_only`` only checks the elections.
+        Raises TopicNotFound, RequestFailed.
         """
         wanted = None if leader is None else BrokerId(leader)
-        return await elect(self._cluster, partitions, unclean=unclean, leader=wanted)
+        return await elect(self._cluster, partitions, unclean=unclean, leader=wanted, validate_only=validate_only)
 
-    async def drain_node(self, node: int) -> None:
-        """Move all leaderships off a node until ``undrain_node``, even if it restarts. Raises RequestFailed."""
-        await drain(self._cluster, BrokerId(node), drained=True)
+    async def drain_node(self, node: int, *, validate_only: bool = False) -> None:
+        """Move all leaderships off a node until ``undrain_node``, even if it restarts.
 
-    async def undrain_node(self, node: int) -> None:
-        """Let a drained node lead again. It regains its preferred partitions automatically. Raises RequestFailed."""
-        await drain(self._cluster, BrokerId(node), drained=False)
+        ``validate_only`` only checks whether that is allowed. Raises RequestFailed.
+        """
+        await drain(self._cluster, BrokerId(node), drained=True, validate_only=validate_only)
+
+    async def undrain_node(self, node: int, *, validate_only: bool = False) -> None:
+        """Let a drained node lead again. It regains its preferred partitions automatically.
+
+        ``validate_only`` only checks whether that is allowed. Raises RequestFailed.
+        """
+        await drain(self._cluster, BrokerId(node), drained=False, validate_only=validate_only)
 
     async def finalize_upgrade(self, *, without: Iterable[int] = ()) -> dict[int, str]:
         """Raise the cluster's level by one. **No node can go back to the old release afterwards.**
@@ -303,16 +342,19 @@ class Admin(GroupAdmin, SecurityAdmin):
         """List all transactional ids with their present or last transactions. Raises ConnectFailed."""
         return await list_transactions(self._cluster)
 
-    async def abort_transaction(self, transactional_id: str) -> None:
-        """Abort a producer's open transaction, and fence the producer.
+    async def abort_transaction(self, transactional_id: str, *, validate_only: bool = False) -> None:
+        """Abort a producer's open transaction, and fence the producer. ``validate_only`` only checks that.
 
         Raises OttlaError if the id has no open transaction, or one whose end is already decided.
         """
         found = await self.list_transactions()
         for known in found.transactions:
             if known.transactional_id == transactional_id:
-                await abort_abandoned(self._cluster, known)
+                if validate_only:
+                    await check_permission(self._cluster, "write", "transactional-id", transactional_id)
+                await abort_abandoned(self._cluster, known, validate_only=validate_only)
                 return
+        await check_permission(self._cluster, "describe", "transactional-id", transactional_id)  # or it is hidden
         if found.unanswered:
             raise error_for(ErrorCode.COORDINATOR_NOT_AVAILABLE, "; ".join(found.unanswered.values()))
         raise error_for(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND, f"there is no transactional id {transactional_id!r}")
@@ -422,7 +464,10 @@ class Admin(GroupAdmin, SecurityAdmin):
             if response.node_id != endpoint.broker_id:
                 return NodeDescription(endpoint, None, f"n{response.node_id} answers at its address")
             return NodeDescription(endpoint, response, None)
-        return NodeDescription(endpoint, None, response.message if isinstance(response, ErrorResponse) else "no answer")
+        if isinstance(response, ErrorResponse):
+            refused = response.error is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+            return NodeDescription(endpoint, None, response.message, refused=refused)
+        return NodeDescription(endpoint, None, "no answer")
 
     async def _metadata(self, topics: tuple[str, ...] | None, *, current: bool = False) -> MetadataResponse:
         for name in topics or ():
@@ -437,7 +482,7 @@ class Admin(GroupAdmin, SecurityAdmin):
     def _change_id(self) -> str:
         return new_id(self._cluster.chance)
 
-    async def _change(self, request: Request, *, done_already: ErrorCode) -> None:
+    async def _change(self, request: Request, *, done_already: ErrorCode | None = None) -> None:
         """Send a change to the quorum.
 
         If an attempt got no response, ``done_already`` from a later one means that the first was carried out.

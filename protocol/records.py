@@ -38,6 +38,7 @@ from .admin import (
 )
 from .backup.requests import BackupRequest, BackupResponse
 from .clients import ClientMetricsRequest, ClientMetricsResponse, ListClientsRequest, ListClientsResponse
+from .dry_runs import CheckPermissionRequest, PermissionGranted, ValidateRequest
 from .error_codes import ErrorCode
 from .fetch import (
     AbortedRange as AbortedRange,
@@ -147,6 +148,8 @@ Request = (
     | SecurityRequest
     | SchemasRequest
     | BackupRequest
+    | ValidateRequest
+    | CheckPermissionRequest
 )
 
 Response = (
@@ -176,5 +179,6 @@ Response = (
     | SecurityResponse
     | SchemasResponse
     | BackupResponse
+    | PermissionGranted
     | ErrorResponse
 )

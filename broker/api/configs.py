@@ -21,10 +21,8 @@ from ottla.raft.metadata.commands import (
     ConfigChange,
     LongConfigChange,
 )
-from ottla.raft.metadata.config_decisions import IllegalConfigs, altered
 from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, ConfigTables, tables_at
 from ottla.raft.metadata.config_values import canonical
-from ottla.raft.metadata.group_configs import altered_group
 from ottla.raft.metadata.image import ALL_BROKERS, Topic
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.placement import count_machines
@@ -71,37 +69,16 @@ class ConfigsApi:
         with hint_at_level(level_to_use(image), values, "broker" if request.topic is None else "topic"):
             _refuse_misplaced(request, tables_at(level_to_use(image)))
             topic = None if request.topic is None else await self._door.topic(request.topic)
-            if request.validate_only:
-                return self._rehearsed(request, topic)
             body = _alteration(request, topic, level_to_use(self._manager.image))
-            _, index = await self._door.decide(body, request.change_id)
+            _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
     async def _alter_group(self, request: AlterConfigsRequest, group: str) -> ConfigsAltered:
         changes = tuple(ConfigChange(change.key, change.op, change.value) for change in request.changes)
-        level = self._door.level
-        if not request.validate_only:
-            command = AlterGroupConfigs if level < 3 else AlterGroupConfigs2
-            _, index = await self._door.decide(command(group, changes, request.replace), request.change_id)
-            return ConfigsAltered(index)
-        image = self._manager.image
-        try:
-            altered_group(image.group_configs.get(group, {}), changes, replace=request.replace, level=level)
-        except IllegalConfigs as illegal:
-            raise Refused(ErrorCode.INVALID_CONFIG, str(illegal)) from illegal
-        return ConfigsAltered(image.index)
-
-    def _rehearsed(self, request: AlterConfigsRequest, topic: Topic | None) -> ConfigsAltered:
-        image = self._manager.image
-        level = level_to_use(image)
-        tables = tables_at(level)
-        rules, what = (tables.broker, "broker") if topic is None else (tables.topic, "topic")
-        present = image.broker_configs.get(request.broker, {}) if topic is None else topic.configs
-        try:
-            altered(present, _changes(request, level), rules, what, replace=request.replace, level=level)
-        except IllegalConfigs as illegal:
-            raise Refused(ErrorCode.INVALID_CONFIG, str(illegal)) from illegal
-        return ConfigsAltered(image.index)
+        command = AlterGroupConfigs if self._door.level < 3 else AlterGroupConfigs2
+        body = command(group, changes, request.replace)
+        _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
+        return ConfigsAltered(index)
 
     async def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
         """Return all configs of a group, of a topic, of a broker, or of the cluster.

@@ -7,6 +7,7 @@ it to disk. So deleted records do not come back with another leader or a restart
 import asyncio
 
 from ottla.log.model import Offset
+from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import (
     DeleteRecordsPartition,
@@ -24,7 +25,8 @@ WAIT_S_MAX = 300.0
 
 async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
     """Delete records as requested. Returns one result per partition, in order."""
-    pending = [_Trim(manager, target) for target in request.partitions]  # all partitions at once, before any waiting
+    validate_only = isinstance(request, ValidateDeleteRecordsRequest)
+    pending = [_Trim(manager, target, validate_only) for target in request.partitions]  # all before any waiting
     try:
         if any(trim.wanted is not None for trim in pending):
             await manager.run_blocking(manager.logs.checkpoint_log_starts)
@@ -36,18 +38,25 @@ async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest)
 
 
 class _Trim:
-    """One partition of a request. ``wanted`` is its new log start offset, or None after an error."""
+    """One partition of a request. ``wanted`` is its new log start offset, or None if the result is known."""
 
-    def __init__(self, manager: ReplicaManager, target: DeleteRecordsPartition) -> None:
+    def __init__(self, manager: ReplicaManager, target: DeleteRecordsPartition, validate_only: bool) -> None:
         self.wanted: Offset | None = None
         self._manager = manager
         self._target = target
         self._news = asyncio.Event()
         try:
             self._replica = manager.require(target.topic_id, target.partition)
-            self.wanted = self._replica.delete_below(None if target.offset is None else Offset(target.offset))
+            offset = None if target.offset is None else Offset(target.offset)
+            wanted = self._replica.delete_below(offset, validate_only=validate_only)
         except Refused as refused:
             self._result = self._refusal(refused.error, str(refused))
+            return
+        if validate_only:
+            start = max(wanted, self._replica.log.log_start_offset)
+            self._result = DeleteRecordsResult(target.topic_id, target.partition, ErrorCode.NONE, start)
+        else:
+            self.wanted = wanted
 
     def readable(self, replica: Replica) -> None:
         """Check the low watermark again: it may have risen, or the role changed."""

@@ -10,6 +10,7 @@ from ottla.log.environment.file_piece import Content
 from ottla.log.model import TopicId
 from ottla.protocol.backup.requests import BackupRequest
 from ottla.protocol.clients import ClientMetricsRequest, ClientMetricsResponse, ListClientsRequest
+from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import split_batches
 from ottla.protocol.groups import FindCoordinatorRequest, FindCoordinatorResponse, GroupRequest
@@ -296,6 +297,8 @@ class Api:
                 return await self._configs.alter(request)
             case DescribeConfigsRequest():
                 return await self._configs.describe(request)
+            case CheckPermissionRequest():  # a caller without the permission was refused before
+                return PermissionGranted()
             case DescribeNodeRequest():
                 return await self._describe()
             case KafkaMetricsRequest():

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from ottla.log.model import TopicId
+from ottla.protocol.dry_runs import ValidateRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import (
     AlterPartitionReassignmentsRequest,
@@ -43,20 +44,21 @@ class PartitionsApi:
         """Start or cancel reassignments. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION."""
         ids = await self._ids(move.topic for move in request.moves)
         changes = tuple(Reassignment(ids[move.topic], move.partition, move.replicas) for move in request.moves)
-        return await self._decide(AlterPartitionReassignments(changes), ids, request.change_id)
+        return await self._decide(AlterPartitionReassignments(changes), ids, request)
 
     async def elect(self, request: ElectLeadersRequest) -> PartitionsChangedResponse:
         """Elect leaders, preferred or unclean ones. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION."""
         ids = await self._ids(place.topic for place in request.partitions)
         elections = tuple(Election(ids[place.topic], place.partition) for place in request.partitions)
-        return await self._decide(ElectLeaders(elections, request.unclean, request.leader), ids, request.change_id)
+        return await self._decide(ElectLeaders(elections, request.unclean, request.leader), ids, request)
 
     async def drain(self, request: DrainBrokerRequest) -> ConfigsAltered:
         """Drain a broker, so that it leads only partitions without another candidate, or end this.
 
         Raises Refused: BROKER_ID_NOT_REGISTERED.
         """
-        _, index = await self._door.decide(SetDrained(request.broker, request.drained), request.change_id)
+        body = SetDrained(request.broker, request.drained)
+        _, index = await self._door.decide(body, request.change_id, validate_only=isinstance(request, ValidateRequest))
         return ConfigsAltered(index)
 
     def describe(self, request: DescribeReplicasRequest) -> DescribeReplicasResponse:
@@ -74,8 +76,11 @@ class PartitionsApi:
                 ids[name] = known.topic_id
         return ids
 
-    async def _decide(self, body: Body, ids: dict[str, TopicId], change_id: str) -> PartitionsChangedResponse:
-        result, index = await self._door.decide(body, change_id)
+    async def _decide(
+        self, body: Body, ids: dict[str, TopicId], request: AlterPartitionReassignmentsRequest | ElectLeadersRequest
+    ) -> PartitionsChangedResponse:
+        validate_only = isinstance(request, ValidateRequest)
+        result, index = await self._door.decide(body, request.change_id, validate_only=validate_only)
         assert isinstance(result, PartitionsChanged)
         names = {topic_id: name for name, topic_id in ids.items()}
         failed = tuple(

@@ -7,12 +7,10 @@ import msgspec
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, Body, Command, decode_command, encode_command
-from ottla.raft.metadata.decision import Context, Decision
 from ottla.raft.metadata.image import MetadataImage, Topic
 from ottla.raft.metadata.levels import level_to_use, why_too_early
-from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.results import Refused as QuorumRefused, Result
-from ottla.raft.metadata.state_machine import UNKNOWN_COMMAND
+from ottla.raft.metadata.state_machine import UNKNOWN_COMMAND, decide
 
 from ..control.controller_channel import ControllerChannel, ControllerUnavailable
 from ..replication.replica import Refused
@@ -49,14 +47,16 @@ class QuorumDoor:
         """The level whose commands this node may propose."""
         return level_to_use(self._manager.image)
 
-    async def decide(self, body: Body, change_id: str) -> tuple[Result, int]:
-        """Have the quorum execute a command.
+    async def decide(self, body: Body, change_id: str, *, validate_only: bool = False) -> tuple[Result, int]:
+        """Have the quorum execute a command, or with ``validate_only`` find out what it would decide.
 
         Returns its result and index, once this node has applied it. Raises Refused.
         """
         if (why := why_too_early(body, self.level)) is not None:
             raise Refused(ErrorCode.UNSUPPORTED_VERSION, why)  # an older controller would end the stream
         _refuse_unreadable(body)
+        if validate_only:
+            return await self._validate(body)
         before = self._manager.image
         try:
             result, index = await self._channel.submit(body, self._timeout_s, change_id=change_id or None)
@@ -70,10 +70,11 @@ class QuorumDoor:
             ) from None
         return result, index
 
-    def rehearse(self, decide: Callable[[Context], Decision]) -> tuple[Result, int]:
-        """Return what the quorum would decide on the basis of this node's image. Proposes nothing. Raises Refused."""
+    async def _validate(self, body: Body) -> tuple[Result, int]:
+        """Run the state machine's decision on up-to-date metadata, and discard its events. Raises Refused."""
+        await self.catch_up()
         image = self._manager.image
-        result = decide(Context(image, image.index + 1, None, ReplicaIndex(image.topics))).result
+        result = decide(image, image.index + 1, Command(self._manager.clock.now_ms(), None, body)).result
         if isinstance(result, QuorumRefused):
             raise Refused(ErrorCode.named(result.code), result.message)
         return result, image.index

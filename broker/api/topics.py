@@ -1,11 +1,9 @@
 """The requests CreateTopics, DeleteTopics and CreatePartitions. Every broker accepts them, and the quorum decides."""
 
-from functools import partial
-
 from ottla.log.environment.chance import Chance, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_fields import SCHEMA_TOPIC
+from ottla.protocol.group_fields import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.protocol.records import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.raft.metadata.commands import (
     CreatePartitions,
@@ -17,13 +15,21 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.results import TopicCreation
-from ottla.raft.metadata.topic_decisions import create_partitions, create_topic, delete_topic
 
 from ..group.internal_topic import is_internal
 from ..replication.replica import Refused
 from .later_settings import hint_at_level
 from .quorum_door import QuorumDoor
 from .setting_values import spelled
+
+_CONTENTS = {
+    "__consumer_offsets": "the offsets of all consumer groups",
+    "__share_group_state": "the progress of all share groups and queues",
+    "__transaction_state": "the state of all transactions",
+    AUDIT_TOPIC: "the audit log",
+    SCHEMA_TOPIC: "the schemas of the registry",
+}
+"""What each internal topic stores."""
 
 
 class TopicsApi:
@@ -59,10 +65,7 @@ class TopicsApi:
     async def _create(self, request: CreateTopicRequest, auto_created: bool) -> TopicChanged:
         body = self._creation(request, auto_created)
         with hint_at_level(self._door.level, request.configs, "topic"):
-            if request.validate_only:
-                result, index = self._door.rehearse(partial(create_topic, body=body))
-            else:
-                result, index = await self._door.decide(body, request.change_id)
+            result, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         assert isinstance(result, TopicCreation)
         return TopicChanged(result.name, result.topic_id, index, result.partition_count, result.replication_factor)
 
@@ -88,22 +91,18 @@ class TopicsApi:
         if is_internal(request.name):
             raise Refused(
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
-                f"{request.name} cannot be deleted: it stores the offsets of all consumer groups",
+                f"{request.name} cannot be deleted: it stores {_CONTENTS[request.name]}",
             )
         topic = await self._door.topic(request.name)
         body = DeleteTopic(topic.topic_id)
-        if request.validate_only:
-            _, index = self._door.rehearse(partial(delete_topic, body=body))
-        else:
-            _, index = await self._door.decide(body, request.change_id)
+        _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index)
 
     async def grow(self, request: CreatePartitionsRequest) -> TopicChanged:
         """Add partitions to a topic. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS."""
         if is_internal(request.name):
-            raise Refused(
-                ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: groups would not be found any more"
-            )
+            why = f"it stores {_CONTENTS[request.name]}, and the nodes rely on its number of partitions"
+            raise Refused(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {why}")
         topic = await self._door.topic(request.name)
         seed = self._chance.randbelow(1 << 31)
         body = (
@@ -111,8 +110,5 @@ class TopicsApi:
             if request.assignments is None
             else CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
         )
-        if request.validate_only:
-            _, index = self._door.rehearse(partial(create_partitions, body=body))
-        else:
-            _, index = await self._door.decide(body, request.change_id)
+        _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)

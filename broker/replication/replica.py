@@ -315,7 +315,7 @@ class Replica:
         if log_start is not None and leader.starts_at(replica, log_start):
             self._wake(self._trims)
 
-    def delete_below(self, offset: Offset | None) -> Offset:
+    def delete_below(self, offset: Offset | None, *, validate_only: bool = False) -> Offset:
         """Raise the log start offset for a DeleteRecords request, to ``offset`` or (None) to the high watermark.
 
         Returns the new offset. Raises Refused. The followers learn it with their next response.
@@ -329,7 +329,7 @@ class Replica:
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"{self.name} has the high watermark {leader.high_watermark}: {wanted} is above it",
             )
-        if self.log.advance_log_start(wanted):
+        if not validate_only and self.log.advance_log_start(wanted):
             self._wake(self._log_readers)
             self._wake(self._readers)
         return wanted

@@ -67,12 +67,22 @@ def merged(table: SchemaTable, subject: str, schema: Checked) -> Checked:
     )
 
 
-def register(table: SchemaTable, subject: str, schema: Checked, wanted: Wanted, found: Sequence[Verdict]) -> Answer:
+def register(
+    table: SchemaTable,
+    subject: str,
+    schema: Checked,
+    wanted: Wanted,
+    found: Sequence[Verdict],
+    *,
+    validate_only: bool = False,
+) -> Answer:
     """Add a version that the subject does not have. ``found`` has what it would break. Raises Refusal."""
     check_subject(subject)
     mode, before = table.mode(subject), table.versions(subject, deleted=True)
     if wanted.id is not None:
-        return _import(table, subject, schema, wanted, mode)
+        return _import(
+            table, subject, schema, wanted, "IMPORT" if validate_only else mode
+        )  # a dry run cannot set the mode
     if mode != "READWRITE":
         hint = "Schemas need ids here. If no copy runs: ottla schema set mode=READWRITE" if mode == "IMPORT" else ""
         raise Refusal(42205, f"{subject[:200]} is in mode {mode}", hint)

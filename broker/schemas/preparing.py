@@ -73,7 +73,7 @@ class Preparation:
         wanted = Wanted(given.id if given.id != -1 else None, given.version if given.version != -1 else None)
         schema, others = await self._checked(table, subject, asked, given, strict=wanted.id is None)
         if wanted.id is not None:
-            return lambda table: changes.register(table, subject, schema, wanted, [])
+            return lambda table: changes.register(table, subject, schema, wanted, [], validate_only=asked.validate_only)
         known = await self._find(table, subject, schema, others, asked, deleted=False)
         if known is not None:
             return lambda table: Answer(shown(known))

@@ -10,9 +10,11 @@ import msgspec
 from ottla.log.batch.records import BatchBuilder
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
+from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.raft.metadata.levels import level_to_use
 
 from ..coordinator.hosted import Hosted
 from ..coordinator.hosting import Hosting
@@ -92,9 +94,12 @@ class Registrar(Hosting[HostedSchemas]):
         return HostedSchemas(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
 
     async def answer(self, request: SchemasRequest) -> SchemasResponse:
-        """Answer a request, or let the leader of the registry do so."""
+        """Answer a request, or let the leader of the registry do so. Raises Refused."""
+        validate_only = isinstance(request, ValidateSchemasRequest)
+        if validate_only and level_to_use(self._manager.image) < 3:  # the leader may not know the request
+            raise Refused(ErrorCode.UNSUPPORTED_VERSION, "a dry run of the registry needs a cluster of level 3")
         try:
-            if self.topic is None and request.method != "GET":
+            if self.topic is None and request.method != "GET" and not validate_only:
                 await self.require_topic()
             if self.topic is None:
                 return await self._decided(None, request)
@@ -130,7 +135,7 @@ class Registrar(Hosting[HostedSchemas]):
                 if shard is None:
                     return _answered(decide(table))
                 if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones
-                    return await shard.answer(request, partial(_outcome, decide, table))
+                    return await shard.answer(request, partial(_outcome, decide, table, asked.validate_only))
         except Refusal as refusal:
             return refused(refusal)
 
@@ -142,9 +147,11 @@ def _answered(answer: Answer) -> SchemasResponse:
     return SchemasResponse(200, body)
 
 
-def _outcome(decide: Decide, table: SchemaTable, waiter: Waiter) -> Outcome[Record, SchemasResponse]:
+def _outcome(
+    decide: Decide, table: SchemaTable, validate_only: bool, waiter: Waiter
+) -> Outcome[Record, SchemasResponse]:
     try:
         answer = decide(table)
     except Refusal as refusal:
         return Outcome(replies=[(waiter, refused(refusal))])
-    return Outcome(list(answer.records), [(waiter, _answered(answer))])
+    return Outcome([] if validate_only else list(answer.records), [(waiter, _answered(answer))])

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemasRequest, context_of, in_context, split_path, without_context
 
 from .records import Reference
@@ -23,6 +24,7 @@ class Asked(NamedTuple):
     query: Mapping[str, str]
     body: bytes
     properties: Mapping[str, str]
+    validate_only: bool = False
 
     def flag(self, name: str) -> bool:
         """Return whether a parameter says "true", in any letter case."""
@@ -54,7 +56,9 @@ def asked_in(request: SchemasRequest) -> Asked:
             query["subjectPrefix"] = in_context(context, query.get("subjectPrefix", ""))
         case "schemas", *_:
             query["subject"] = in_context(context, query.get("subject", ""))
-    return Asked(request.method, path, query, request.body, request.properties)
+    return Asked(
+        request.method, path, query, request.body, request.properties, isinstance(request, ValidateSchemasRequest)
+    )
 
 
 class Given(msgspec.Struct, rename="camel"):

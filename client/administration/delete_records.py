@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from ottla.log.model import BrokerId, Offset, TopicId
+from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import (
     DeleteRecordsPartition,
@@ -24,7 +25,12 @@ Answers = dict[int, DeleteRecordsResult | OttlaError]
 
 
 async def delete_records(
-    cluster: Cluster, topic_id: TopicId, offsets: Mapping[int, int | None], *, timeout_s: float
+    cluster: Cluster,
+    topic_id: TopicId,
+    offsets: Mapping[int, int | None],
+    *,
+    timeout_s: float,
+    validate_only: bool = False,
 ) -> Answers:
     """Delete the records below these offsets; None means up to the end.
 
@@ -34,7 +40,8 @@ async def delete_records(
 
     async def ask(broker: BrokerId, numbers: list[int]) -> Answers:
         targets = tuple(DeleteRecordsPartition(topic_id, number, offsets[number]) for number in numbers)
-        return await _ask(cluster, broker, DeleteRecordsRequest(int(timeout_s * 1000), targets))
+        kind = ValidateDeleteRecordsRequest if validate_only else DeleteRecordsRequest
+        return await _ask(cluster, broker, kind(int(timeout_s * 1000), targets))
 
     return await ask_leaders(cluster, topic_id, offsets, ask, timeout_s=timeout_s)
 

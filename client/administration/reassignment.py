@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from ottla.log.environment.chance import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
+from ottla.protocol.dry_runs import ValidateDrainRequest, ValidateElectionsRequest, ValidateReassignmentsRequest
 from ottla.protocol.records import (
     MAX_PLACES,
     AlterPartitionReassignmentsRequest,
@@ -56,34 +57,43 @@ class ReplicaState:
     lag_bytes: int | None
 
 
-async def move(cluster: Cluster, moves: Mapping[tuple[str, int], Sequence[int] | None]) -> Changed:
+async def move(
+    cluster: Cluster, moves: Mapping[tuple[str, int], Sequence[int] | None], *, validate_only: bool = False
+) -> Changed:
     """Start partition reassignments, or cancel them with None. Raises TopicNotFound, RequestFailed."""
     asked = [
         PartitionMove(topic, partition, None if to is None else tuple(map(BrokerId, to)))
         for (topic, partition), to in moves.items()
     ]
+    kind = ValidateReassignmentsRequest if validate_only else AlterPartitionReassignmentsRequest
     parts = [
-        AlterPartitionReassignmentsRequest(tuple(asked[first : first + MAX_PLACES]), new_id(cluster.chance))
+        kind(tuple(asked[first : first + MAX_PLACES]), new_id(cluster.chance))
         for first in range(0, len(asked), MAX_PLACES)
     ]
     return await _change(cluster, parts)
 
 
 async def elect(
-    cluster: Cluster, partitions: Iterable[tuple[str, int]], *, unclean: bool, leader: BrokerId | None
+    cluster: Cluster,
+    partitions: Iterable[tuple[str, int]],
+    *,
+    unclean: bool,
+    leader: BrokerId | None,
+    validate_only: bool = False,
 ) -> Changed:
     """Elect the preferred leaders. With ``unclean``, a replica that is not in sync may lead if no other can."""
     names = [PartitionName(topic, partition) for topic, partition in partitions]
+    kind = ValidateElectionsRequest if validate_only else ElectLeadersRequest
     parts = [
-        ElectLeadersRequest(tuple(names[first : first + MAX_PLACES]), unclean, leader, new_id(cluster.chance))
+        kind(tuple(names[first : first + MAX_PLACES]), unclean, leader, new_id(cluster.chance))
         for first in range(0, len(names), MAX_PLACES)
     ]
     return await _change(cluster, parts)
 
 
-async def drain(cluster: Cluster, broker: BrokerId, *, drained: bool) -> None:
+async def drain(cluster: Cluster, broker: BrokerId, *, drained: bool, validate_only: bool = False) -> None:
     """Set or clear a broker's drained state. A drained broker leads no partitions. Raises RequestFailed."""
-    request = DrainBrokerRequest(broker, drained, new_id(cluster.chance))
+    request = (ValidateDrainRequest if validate_only else DrainBrokerRequest)(broker, drained, new_id(cluster.chance))
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, ConfigsAltered):
         raise refusal(response)

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.records import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
@@ -51,14 +52,19 @@ FAILOVER_S, FAILOVER_PAUSE_S = 10.0, 0.1
 
 
 async def ask_registry(
-    cluster: Cluster, method: str, *path: str, query: Mapping[str, str] | None = None, body: object = None
+    cluster: Cluster,
+    method: str,
+    *path: str,
+    query: Mapping[str, str] | None = None,
+    body: object = None,
+    validate_only: bool = False,
 ) -> Any:
     """Send a request such as ``ask_registry(cluster, "GET", "subjects")``, and return the document.
 
-    Raises SchemaRefused or another OttlaError.
+    With ``validate_only`` the registry stores nothing. Raises SchemaRefused or another OttlaError.
     """
     data = b"" if body is None else msgspec.json.encode(body)
-    request = SchemasRequest(method, path, dict(query or {}), data)
+    request = (ValidateSchemasRequest if validate_only else SchemasRequest)(method, path, dict(query or {}), data)
     until_s = cluster.clock.monotonic() + FAILOVER_S
     while True:
         try:

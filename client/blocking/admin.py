@@ -9,6 +9,7 @@ class Admin(Mirrored):
     """The blocking version of ``ottla.client.Admin``."""
 
     create_topic = blocking(_admin.Admin.create_topic)
+    validate_topic = blocking(_admin.Admin.validate_topic)
     delete_topic = blocking(_admin.Admin.delete_topic)
     grow_topic = blocking(_admin.Admin.grow_topic)
     alter_topic_config = blocking(_admin.Admin.alter_topic_config)

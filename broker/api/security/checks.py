@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import TopicId
+from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import split_batches
 from ottla.protocol.groups import ConsumerGroupHeartbeatRequest
@@ -145,6 +146,8 @@ class Checks:
             return
         if isinstance(request, AddTokenRequest) and self._is_own(request):
             return
+        if isinstance(request, CheckPermissionRequest):
+            self._require_named(request)
         row = PERMISSIONS.get(type(request))
         if row is None:  # a bug, which must not open a door
             raise self._refusal("all", "cluster", CLUSTER)
@@ -155,6 +158,17 @@ class Checks:
                         raise Refused(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
                     if not may(need.operation, need.resource, name, or_cluster=need.or_cluster):
                         raise self._refusal(need.operation, need.resource, name)
+
+    def _require_named(self, request: CheckPermissionRequest) -> None:
+        """Raise Refused if the client lacks the permission that it asks for. The error names no hidden topic."""
+        operation, resource, name = request.operation, request.resource_type, request.name
+        if (resource, name) == ("topic", ALL):
+            lacking = (topic for topic in self._image().topics if not self.caller.may(operation, resource, topic))
+            is_permitted = not any(lacking)
+        else:
+            is_permitted = self.caller.is_permitted(operation, resource, CLUSTER if resource == "cluster" else name)
+        if not is_permitted:
+            raise self._refusal(operation, resource, name)
 
     def _without_hidden_matches(
         self, request: ConsumerGroupHeartbeatRequest, pattern: str

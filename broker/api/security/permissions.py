@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, get_args
 
 from ottla.protocol import (
     clients,
+    dry_runs,
     groups,
     hanging_transactions as hanging,
     jobs,
@@ -193,7 +194,7 @@ _DESCRIBE_CLUSTER, _ALTER_CLUSTER = (Need(operation, "cluster", _cluster) for op
 
 Row = tuple[Need | Shown | InItsCode | Nothing, ...]
 
-PERMISSIONS: Mapping[type, Row] = {
+_ROWS: Mapping[type, Row] = {
     # records
     records.MetadataRequest: (InItsCode("describe", "topic"), InItsCode("create", "topic")),
     records.ProduceRequest: (InItsCode("write", "topic"), InItsCode("write", "transactional-id")),
@@ -273,6 +274,7 @@ PERMISSIONS: Mapping[type, Row] = {
     transactions.ListTransactionsRequest: (Shown("describe", "transactional-id", "transactions", "transactional_id"),),
     hanging.ListHangingRequest: (Shown("read", "topic", "transactions", "topic"),),
     hanging.AbortHangingRequest: (_ALTER_CLUSTER,),
+    dry_runs.CheckPermissionRequest: (Nothing(),),  # but the permission that it names
     # the cluster
     records.DescribeNodeRequest: (_DESCRIBE_CLUSTER,),
     records.KafkaMetricsRequest: (_DESCRIBE_CLUSTER,),
@@ -314,6 +316,12 @@ PERMISSIONS: Mapping[type, Row] = {
     quotas.ListQuotasRequest: (Need("describe-configs", "cluster", _cluster),),
     trial.ListRefusalsRequest: (_DESCRIBE_CLUSTER, Need("alter", "cluster", _if_forgotten)),
 }
+
+PERMISSIONS: Mapping[type, Row] = {
+    **_ROWS,
+    **{dry_run: _ROWS[dry_run.__base__] for dry_run in get_args(dry_runs.ValidateRequest)},
+}
+"""A dry run needs the permissions of its change."""
 
 _CHANGES = frozenset(
     {

@@ -1,7 +1,6 @@
 """Changes quotas through the quorum, and lists them."""
 
 import ipaddress
-from functools import partial
 
 import msgspec
 
@@ -16,7 +15,6 @@ from ottla.protocol.security.quotas import (
 )
 from ottla.raft.metadata.results import QuotasAltered as QuorumQuotasAltered
 from ottla.raft.metadata.security.commands import AlterQuotas
-from ottla.raft.metadata.security.quota_decisions import alter_quotas as decide
 from ottla.raft.metadata.security.quotas import QuotaChange, Quotas, stored_quotas
 
 from ...replication.replica import Refused
@@ -33,10 +31,7 @@ async def alter_quotas(door: QuorumDoor, request: AlterQuotasRequest) -> QuotasA
         except Refused as refused:
             failed[number] = QuotaFailure(number, refused.error, str(refused))
     command = AlterQuotas(tuple(change for _, change in valid))
-    if request.validate_only:
-        result, index = door.rehearse(partial(decide, body=command))
-    else:
-        result, index = await door.decide(command, request.change_id)
+    result, index = await door.decide(command, request.change_id, validate_only=request.validate_only)
     assert isinstance(result, QuorumQuotasAltered)
     for each in result.failed:
         number = valid[each.number][0]

@@ -1,0 +1,58 @@
+"""Requests that run the decision of a change, with its permissions, but change nothing.
+
+Each has the fields and the response of its base class. It is a message of its own and not a ``validate_only`` field,
+because a node of an earlier release would ignore such a field and make the change. It refuses an unknown message.
+"""
+
+from .admin import AlterPartitionReassignmentsRequest, DrainBrokerRequest, ElectLeadersRequest
+from .message import Message, Name
+from .offsets import DeleteRecordsRequest
+from .schemas import SchemasRequest
+from .security.acls import Operation, ResourceType
+
+ALL = "*"
+"""The name of all resources of a type."""
+
+
+class ValidateReassignmentsRequest(AlterPartitionReassignmentsRequest, tag="validate_reassignments"):
+    """Ask which of these moves would be accepted."""
+
+
+class ValidateElectionsRequest(ElectLeadersRequest, tag="validate_elections"):
+    """Ask which of these elections would succeed."""
+
+
+class ValidateDrainRequest(DrainBrokerRequest, tag="validate_drain"):
+    """Ask whether a broker could be drained or undrained."""
+
+
+class ValidateDeleteRecordsRequest(DeleteRecordsRequest, tag="validate_delete_records"):
+    """Ask whether these records could be deleted."""
+
+
+class ValidateSchemasRequest(SchemasRequest, tag="validate_schemas"):
+    """Ask for the registry's response to a change. A schema with an id is checked as in mode IMPORT."""
+
+
+class CheckPermissionRequest(Message, tag="check_permission"):
+    """Ask whether the caller has a permission. Without it, the response is the error of any request that needs it.
+
+    For topics, ``ALL`` means each one that exists.
+    """
+
+    operation: Operation
+    resource_type: ResourceType
+    name: Name
+
+
+class PermissionGranted(Message, tag="permission_granted"):
+    """Response to CheckPermissionRequest."""
+
+
+ValidateRequest = (
+    ValidateReassignmentsRequest
+    | ValidateElectionsRequest
+    | ValidateDrainRequest
+    | ValidateDeleteRecordsRequest
+    | ValidateSchemasRequest
+)
