@@ -13,6 +13,8 @@ from typing import Any
 from .output import talk
 from .signals import end_early_on_ctrl_c
 
+_ONLY_PRINT = frozenset({"audit", "consume", "dump", "generate", "ls", "settings", "show", "status", "top", "try"})
+
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and end the process with its exit code."""
@@ -29,22 +31,33 @@ def run(arguments: Sequence[str]) -> int:
     """Run the command line and return its exit code."""
     from ottla.client.errors import OttlaError
 
-    from .problems import EXIT_DONE, EXIT_INTERRUPTED, exit_code_for, show_problem
+    from .problems import EXIT_INTERRUPTED, exit_code_for, show_problem
 
     try:
         return _run_command(arguments)
     except OttlaError as error:
         return _fail(show_problem(error), exit_code_for(error))
-    except BrokenPipeError:  # `ottla consume t | head`: the reader has ended, which is no failure
-        return EXIT_DONE
+    except BrokenPipeError:
+        return _after_broken_pipe(arguments)
     except SystemExit as ended:  # typer raises this after a broken pipe
         if isinstance(ended.__context__, BrokenPipeError):
-            return EXIT_DONE
+            return _after_broken_pipe(arguments)
         raise
     except (KeyboardInterrupt, EOFError):
         return EXIT_INTERRUPTED
     except Exception as error:
         return _end_of_typer(error)
+
+
+def _after_broken_pipe(arguments: Sequence[str]) -> int:
+    """Return the exit code if the reader of the output has ended, as in `ottla consume t | head`.
+
+    That is no failure of a command that only prints. Another one may not have made its change or reached its verdict.
+    """
+    from .problems import EXIT_BROKEN_PIPE, EXIT_DONE
+
+    only_prints = not arguments or "--help" in arguments or not _ONLY_PRINT.isdisjoint(arguments[:2])
+    return EXIT_DONE if only_prints else EXIT_BROKEN_PIPE
 
 
 def _run_command(arguments: Sequence[str]) -> int:

@@ -9,6 +9,8 @@ EXIT_USAGE = 2
 EXIT_NOT_FOUND = 3
 EXIT_INTERRUPTED = 130
 """The exit code that shells expect after Ctrl-C: 128 + SIGINT."""
+EXIT_BROKEN_PIPE = 141
+"""128 + SIGPIPE."""
 
 
 class NotFound(OttlaError):

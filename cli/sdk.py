@@ -20,10 +20,13 @@ from ottla.client.errors import (
     TopicNotFound,
 )
 
+from .output import talk
 from .signals import clean_up_on_ctrl_c
 
 if TYPE_CHECKING:
+    from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
+    from ottla.protocol.security.acls import Operation, ResourceType
 
 T = TypeVar("T")
 
@@ -35,6 +38,7 @@ TLS_HINTS = {
     "answers no TLS": "Leave --ca out, or let the cluster answer TLS: ottla secure",
 }
 """By a part of the reason why a node was not reached."""
+SUPER_USER_HINT = "Log in as a super user, or add --secret-file FILE."
 KAFKA_PORT = re.compile(r"this is the Kafka port; use the HTTP port, (\d+)")
 REFUSED = re.compile(r"(?:.*: )?User:(.+) may not (\S+) (.+?)\.?$")
 NO_TOPIC = re.compile(r"there is no topic ([a-zA-Z0-9._-]*[a-zA-Z0-9_-])")
@@ -70,6 +74,52 @@ def with_client(
             error.args = (f"{secret_file} does not have the secret of this cluster.",)
             error.hint = "Use an exact copy of the nodes' file: a byte-order mark counts, too."
         raise
+
+
+async def describe_cluster(client: "Client") -> "ClusterDescription":
+    """Describe all nodes. Raises NotAuthorized without the permission, since the nodes would look unreachable."""
+    from ottla.protocol.error_codes import ErrorCode
+
+    cluster = await client.admin.describe_cluster()
+    for node in cluster.nodes:
+        if node.refused:
+            raise NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, node.problem or "")
+    return cluster
+
+
+async def require_permission(
+    client: "Client", operation: "Operation", resource: "ResourceType", name: str = "*"
+) -> None:
+    """Raise NotAuthorized if the user lacks a permission, by default for any resource of the type.
+
+    Lists omit what the user may not see, so a conclusion about all topics needs this check.
+    """
+    from ottla.client.administration.permissions import check_permission
+
+    await check_permission(client.cluster, operation, resource, name)
+
+
+async def missing_permission(client: "Client", operation: "Operation", resource: "ResourceType") -> OttlaError | None:
+    """Return the error that ``require_permission`` raises, with its hint, or None."""
+    try:
+        await require_permission(client, operation, resource)
+    except NotAuthorized as error:
+        error.hint = advise(error, "") or ""
+        return error
+    return None
+
+
+@contextmanager
+def validating() -> Iterator[None]:
+    """Run the requests of a dry run. During an upgrade, a node may not know them: warn of that, and go on."""
+    from ottla.client.administration.permissions import is_unknown_request
+
+    try:
+        yield
+    except OttlaError as error:
+        if not is_unknown_request(error) and error.code != "OTTLA-UNSUPPORTED-VERSION":
+            raise
+        talk("Warning: the cluster cannot validate this change before its upgrade is finished. It may refuse it.")
 
 
 def _owner(secret_file: Path) -> tuple[str, str]:
@@ -122,6 +172,8 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
         )
     if isinstance(error, NotAuthorized) and (refused := REFUSED.match(str(error.args[0]))):
         who, operation, resource = map(quote, refused.groups())
+        if operation == "cluster-action":  # it gives all records and the keys of all passwords
+            return SUPER_USER_HINT
         if operation == "idempotent-write":  # every producer asks for it, and any topic that it may write is enough
             return f"A super user can allow it: ottla acl grant {who} produce TOPIC"
         return f"A super user can allow it: ottla acl grant {who} {operation} {resource}"

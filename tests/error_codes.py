@@ -151,7 +151,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "[A lost disk](operations.md#a-lost-disk)",
     ),
     "IN-CALLBACK": ("A callback called something that waits for it.", "Call it outside of the callback."),
-    "INCOMPLETE": ("A node did not answer: groups may be missing.", "`ottla doctor`"),
+    "INCOMPLETE": ("A command did only a part of its work, or rows may be missing.", "Read the message."),
     "INSECURE": ("The node would serve the network without a secret.", "Use `--secret-file`, or `--insecure`."),
     "INVALID-EVENT-ID": ("`Last-Event-ID` does not fit this stream.", "Leave it out."),
     "JOIN-MISMATCH": ("`--join` or the data directory belongs to another cluster.", "Use the list in the message."),

@@ -143,6 +143,9 @@ def _restore(
     key_file: KeyFile = None,
     secret_file: Secret = None,
     servers: Servers = DEFAULT_SERVERS,
+    yes: Annotated[
+        bool, typer.Option("-y", "--yes", help="Accepted for scripts. A restore replaces no topic, so it never asks.")
+    ] = False,
 ) -> None:
     from ..cluster.start import parse_pairs
     from ..sdk import with_client
@@ -186,10 +189,12 @@ def _rm(
     yes: Yes = False,
 ) -> None:
     from ..sdk import run_async
-    from .remove import chosen, remove
+    from .remove import chosen, needed_files, remove
 
     place = _place(where, endpoint, region, key_file)
     old = run_async(chosen(place, names or [], keep))
+    if dry_run and old:
+        run_async(needed_files(place, old))
     if dry_run or not old:
         talk(f"Would remove {', '.join(old)}." if old else "There is nothing to remove.")
         return

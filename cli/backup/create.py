@@ -12,18 +12,19 @@ from ottla.log.model import ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.backup.requests import (
     BackupMadeRequest,
     MadeNoted,
-    MetadataRead,
-    ReadMetadataRequest,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
 from ottla.raft.metadata.image import MetadataImage, Topic
 
+from ..incomplete import some_of
 from ..output import counted, show_bytes, talk
+from ..problems import NotFound
 from ..progress import progress
+from ..sdk import SUPER_USER_HINT
 from .contents import BACKUPS, SUFFIX, Backup, LogCopy, Stored, TopicCopy, encode_backup
 from .log_copier import LogCopier, Pace, TopicGone
-from .metadata import image_in
 from .moment import Interrupted, Logs, keeping
 from .nodes import Nodes
 from .places import Place
@@ -73,11 +74,10 @@ async def make_backup(client: "Client", place: Place, wanted: Wanted) -> tuple[s
     nodes, clock = Nodes(client), client.cluster.clock
     await nodes.refresh()
     sizes = await place.sizes("data/")
-    snapshot = (await nodes.ask_any(ReadMetadataRequest(), MetadataRead)).snapshot
+    snapshot, image = await nodes.read_metadata()
     metadata = Stored(hashlib.sha256(snapshot).hexdigest(), len(snapshot))
     assert client.cluster.latest is not None
     cluster_id = client.cluster.latest.cluster_id
-    image = image_in(snapshot, cluster_id)
     made_ms, topics, ending, copied = clock.now_ms(), list[TopicCopy](), tuple[ProducerId, ...](), 0
     if wanted.has_records:
         chosen = image.topics if wanted.pattern is None else matching(wanted.pattern, image.topics)
@@ -91,6 +91,8 @@ async def make_backup(client: "Client", place: Place, wanted: Wanted) -> tuple[s
             names = matching(".*", chosen)
             if wanted.pattern is None and SCHEMA_TOPIC in image.topics:
                 names = (*names, SCHEMA_TOPIC)
+            if wanted.pattern is not None and not names:
+                raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
             topics, ending = await _copy_topics(nodes, copier, image, names, earlier)
             copied = copier.copied
     if sizes.get(metadata.name) != metadata.size:
@@ -119,6 +121,8 @@ async def _copy_topics(
     """
     internal = [image.topics[name] for name in PROGRESS_TOPICS if name in image.topics]
     chosen = [image.topics[name] for name in names]
+    await nodes.refresh()
+    await _check_deleted(nodes, [topic for topic in (*chosen, *internal) if topic.topic_id not in nodes.topics])
     async with keeping(nodes) as keeper:
         logs, ending = await keeper.choose(_places(internal), _places(chosen))
         copier.expect(logs.values())
@@ -128,7 +132,25 @@ async def _copy_topics(
         copies = await _copy(copier, [*internal, *first], logs, earlier)
         await keeper.check()
     copies += await _copy(copier, [topic for topic in chosen if topic.topic_id not in gapped], logs, earlier)
+    copied = {copy.topic_id for copy in copies}
+    missing = [topic for topic in (*chosen, *internal) if topic.topic_id not in copied]
+    await _check_deleted(nodes, missing)
+    for topic in missing:
+        talk(f"{topic.name} was deleted meanwhile, so the backup lacks it.")
     return copies, tuple(sorted(ending))
+
+
+async def _check_deleted(nodes: Nodes, missing: Collection[Topic]) -> None:
+    """Raise OttlaError unless the newest metadata confirms that these topics were deleted.
+
+    A topic that the user may not describe is missing from the list of topics, too.
+    """
+    if not missing:
+        return
+    _, image = await nodes.read_metadata()
+    if existing := [topic.name for topic in missing if image.topic_by_id(topic.topic_id) is not None]:
+        message = f"no backup was made, because this user may not describe the topics {some_of(existing)}."
+        raise OttlaError(message, code=ErrorCode.TOPIC_AUTHORIZATION_FAILED.stable_code, hint=SUPER_USER_HINT)
 
 
 def _places(topics: Iterable[Topic]) -> list[TopicIdPartition]:
@@ -152,9 +174,6 @@ async def _copy(
 
     copied = iter(await together(AT_ONCE, (partial(copy, place) for place in _places(topics))))
     found = [(topic, [next(copied) for _ in topic.partitions]) for topic in topics]
-    for topic in topics:
-        if topic.topic_id in gone:
-            talk(f"{topic.name} was deleted meanwhile, so the backup lacks it.")
     return [
         TopicCopy(topic.name, topic.topic_id, tuple(log for log in copies if log is not None))
         for topic, copies in found

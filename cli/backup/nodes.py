@@ -15,10 +15,15 @@ from ottla.protocol.backup.requests import (
     DescribedLog,
     DescribeLogsRequest,
     DescribeLogsResponse,
+    MetadataRead,
+    ReadMetadataRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.protocol.records import ErrorResponse, TopicMetadata
+from ottla.raft.metadata.image import MetadataImage
+
+from .metadata import image_in
 
 TIMEOUT_S = 30.0
 PATIENCE_S = 60.0
@@ -41,6 +46,12 @@ class Nodes:
         await self._client.cluster.refresh()
         topics = await self._client.admin.list_topics(current=True)
         self.topics = {topic.topic_id: topic for topic in topics if topic.topic_id is not None}
+
+    async def read_metadata(self) -> tuple[bytes, MetadataImage]:
+        """Return all of the newest metadata, as a snapshot and decoded. Raises OttlaError."""
+        snapshot = (await self.ask_any(ReadMetadataRequest(), MetadataRead)).snapshot
+        assert self._client.cluster.latest is not None
+        return snapshot, image_in(snapshot, self._client.cluster.latest.cluster_id)
 
     @property
     def clock(self) -> Clock:

@@ -23,12 +23,18 @@ async def chosen(place: Place, names: Sequence[str], keep: int | None) -> list[s
     return list(names) if keep is None else present[: max(0, len(present) - keep)]
 
 
-async def remove(place: Place, names: Sequence[str]) -> None:
-    """Remove these backups. Raises BackupDamaged if another one cannot be read, because it needs files, too."""
+async def needed_files(place: Place, names: Sequence[str]) -> set[str]:
+    """Return the files of all backups but these. Raises BackupDamaged if one cannot be read."""
     needed: set[str] = set()
     for name in await existing_names(place):
         if name not in names:
             needed |= (await read_backup(place, name))[1].files().keys()
+    return needed
+
+
+async def remove(place: Place, names: Sequence[str]) -> None:
+    """Remove these backups. Raises BackupDamaged if another one cannot be read, because it needs files, too."""
+    needed = await needed_files(place, names)
     for name in names:  # first, so that no backup is ever without its files
         await place.remove(f"{BACKUPS}{name}{SUFFIX}")
     sizes = await place.sizes(DATA)

@@ -4,14 +4,17 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.errors import NotAuthorized
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.group_fields import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
 from ottla.raft.metadata.image import MetadataImage
 
+from ..incomplete import incomplete, some_of
 from ..output import counted, show_bytes, talk
 from ..problems import NotFound
 from ..progress import progress
+from ..sdk import require_permission
 from .contents import DATA, Backup, BackupDamaged, LogCopy
 from .metadata import image_in
 from .nodes import Nodes
@@ -19,7 +22,7 @@ from .places import Place
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_logs import LogRestorer
 from .restored_settings import restore_cluster_settings, restore_group_settings
-from .restored_topics import Restoring, begin_topics, finish_topics, has_other_schemas
+from .restored_topics import Restoring, begin_topics, count_machines, finish_topics, has_other_schemas
 from .stored import read_backup, read_stored
 from .together import together
 
@@ -55,8 +58,9 @@ async def restore(client: "Client", place: Place, wanted: Selection) -> None:
     topics = _chosen(backup, image, wanted)
     await _check_files(place, backup, topics)
     nodes = Nodes(client)
-    if any(each.name == SCHEMA_TOPIC for each in topics) and await has_other_schemas(client, name):
-        talk("The schemas were not restored, because this cluster has schemas of its own.")
+    await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
+    skips_schemas = any(each.name == SCHEMA_TOPIC for each in topics) and await has_other_schemas(client, name)
+    if skips_schemas:
         topics = [each for each in topics if each.name != SCHEMA_TOPIC]
     ids = await begin_topics(client, name, topics, wanted.configs)
     if ids is not None:
@@ -71,6 +75,24 @@ async def restore(client: "Client", place: Place, wanted: Selection) -> None:
     seconds = client.cluster.clock.monotonic() - started_s
     size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
     talk(f"Restored {counted(len(topics), 'topic')} with {size} from {name} in {seconds:.1f} s.")
+    machines = count_machines(client)
+    if fewer := [each.name for each in topics if each.topic.replication_factor > machines]:
+        talk(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
+    if image.security.shown_mode == "on" and (mode := await _security_mode(client)) != "on":
+        talk(
+            f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
+            "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
+        )
+    if skips_schemas:
+        message = "the schemas were not restored, because this cluster has schemas of its own."
+        raise incomplete(message, "Records that need them cannot be decoded. Restore into a cluster without schemas.")
+
+
+async def _security_mode(client: "Client") -> str:
+    try:
+        return await client.admin.security_mode()
+    except NotAuthorized:  # only this mode refuses
+        return "on"
 
 
 def _chosen(backup: Backup, image: MetadataImage, wanted: Selection) -> list[Restoring]:

@@ -19,6 +19,8 @@ from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 from ottla.raft.metadata.security.quotas import stored_quotas
 from ottla.raft.metadata.security.state import User
 
+from ..output import talk
+
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT", bound=Response)
 
@@ -42,6 +44,7 @@ async def restore_cluster_settings(client: Client, image: MetadataImage) -> None
         for failure in (await _change(client, request, UsersAltered)).failed:
             if failure.error is not ErrorCode.DUPLICATE_RESOURCE:
                 raise error_for(failure.error, failure.message)
+            talk(f"Not restored, and left as it is: {failure.message}")
     for entries in _pieces(sorted(security.acls)):
         acls = tuple(AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
         await _change(client, CreateAclsRequest(acls, new_id(client.cluster.chance)), ConfigsAltered)

@@ -51,14 +51,14 @@ async def begin_topics(
             f"there is a topic {taken[0]} already, so nothing was restored.{half}",
             hint="Restore beside it with --as PREFIX. Or remove it first: ottla topic rm " + taken[0],
         )
-    nodes = len(client.cluster.brokers)
+    machines = count_machines(client)
 
     async def make(each: Restoring) -> None:
         kept = {name: value for name, value in each.topic.configs.items() if name not in OF_OLD_NODES}
         await client.admin.create_topic(
             each.name,
             partitions=len(each.topic.partitions),
-            replication=min(each.topic.replication_factor, nodes),
+            replication=min(each.topic.replication_factor, machines),
             config={**kept, **configs, RESTORE_BACKUP: RESTORING + backup},
         )
 
@@ -71,6 +71,11 @@ async def begin_topics(
             raise OttlaError(f"{each.name} was deleted while it was restored.")
         ids[each.name] = topic_id
     return ids
+
+
+def count_machines(client: Client) -> int:
+    """Return how many replicas a new partition can have: one on each machine."""
+    return len({node.machine or node.broker_id for node in client.cluster.brokers.values()})
 
 
 async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> None:

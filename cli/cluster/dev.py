@@ -240,7 +240,13 @@ def wipe(directory: Path) -> None:
     cluster = _open(directory)
     cluster.kill_all()
     for node in cluster.state.nodes:
-        shutil.rmtree(directory / f"n{node.number}", ignore_errors=True)
+        try:
+            shutil.rmtree(directory / f"n{node.number}")
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            problem = f"{error.filename or directory} cannot be deleted: {error.strerror or error}."
+            raise OttlaError(problem, code="OTTLA-DATA-UNUSABLE") from error
     for name in ("dev.json", "connect.log", *FILES):
         (directory / name).unlink(missing_ok=True)
     if not any(directory.iterdir()):

@@ -13,7 +13,7 @@ from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, counted, show_document, visible
 from ..problems import EXIT_DONE, EXIT_FAILED
-from ..sdk import with_client
+from ..sdk import describe_cluster, missing_permission, with_client
 from .certificate_findings import certificate_problems
 from .kafka_probe import kafka_addresses, probe_kafka
 from .queue_findings import queue_problems
@@ -66,21 +66,45 @@ def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
 async def _look(client: "Client") -> list[Finding]:
     import asyncio
 
-    cluster, topics = await client.admin.describe_cluster(), await client.admin.list_topics()
-    transactions = (await client.admin.list_transactions()).transactions
-    hanging = (await client.admin.list_hanging_transactions()).transactions
+    cluster, topics = await describe_cluster(client), await client.admin.list_topics()
+    transactions, hanging = await client.admin.list_transactions(), await client.admin.list_hanging_transactions()
     tried = [
         node.endpoint for node in cluster.nodes if node.endpoint.kafka_port is not None and node.details is not None
     ]
     has_quorum = cluster.quorum_leader is not None and spare_voters(cluster) >= 0  # or nobody can tell the mode
-    known_id = cluster.cluster_id if has_quorum and await client.admin.security_mode() != "on" else None
+    mode = await client.admin.security_mode() if has_quorum else None
+    known_id = None if mode in (None, "on") else cluster.cluster_id
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
     told = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
-    overdue = [*_overdue(transactions, client.cluster.clock.now_ms())]
+    overdue = [*_overdue(transactions.transactions, client.cluster.clock.now_ms())]
     queues = [Finding(WARNING if soon else ADVICE, what, then) for soon, what, then in await queue_problems(client)]
     found = certificate_problems(cluster, client.cluster.clock.now_ms())
     certificates = [Finding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
-    return [*examine(cluster, topics, told), *certificates, *overdue, *_hanging(hanging), *queues]
+    findings = [*examine(cluster, topics, told), *certificates, *overdue, *_hanging(hanging.transactions), *queues]
+    answering = dict(answers_of(cluster))  # the others have a finding already
+    for number, problem in sorted({**hanging.unanswered, **transactions.unanswered}.items()):
+        if number in answering:
+            findings.append(
+                Finding(WARNING, f"The transactions of n{number} were not examined: {problem}", "Try again.")
+            )
+    if mode == "open" and await client.admin.list_acls():  # as after a restore
+        what = "The cluster is open: it has permissions, but does not check them. Every client may do everything."
+        findings.append(Finding(ADVICE, what, "To check them: ottla secure trial, then ottla secure on"))
+    return [*findings, *await _hidden(client)]
+
+
+async def _hidden(client: "Client") -> list[Finding]:
+    """Report what was not examined because the user may not see it."""
+    refusals = (
+        (ERROR, "topics", await missing_permission(client, "describe", "topic")),
+        (WARNING, "transactions", await missing_permission(client, "describe", "transactional-id")),
+        (WARNING, "hanging transactions", await missing_permission(client, "read", "topic")),
+    )
+    return [
+        Finding(severity, f"Not all {what} were examined: {str(error.args[0]).rstrip('.')}.", error.hint)
+        for severity, what, error in refusals
+        if error is not None
+    ]
 
 
 def examine(
@@ -221,7 +245,16 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[Finding]:
 
 def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[Finding]:
     places = [(f"{topic.name}-{p.partition}", topic, p) for topic in topics for p in topic.partitions]
-    leaderless = [name for name, _, p in places if p.leader is None]
+    running = {node.endpoint.broker_id for node in cluster.nodes if node.details and not node.endpoint.fenced}
+    lost = [name for name, _, p in places if p.leader is None and running.issuperset(p.replicas)]
+    if lost:
+        what = f"{_few_have(lost)} no leader. The nodes of all replicas run, but their logs are missing or damaged."
+        then = (
+            "If a disk of log.dirs is not mounted or has failed, repair that and restart its node. Otherwise let a "
+            "replica lead with the records that it has: ottla partition elect TOPIC --unclean"
+        )
+        yield Finding(ERROR, what, then)
+    leaderless = [name for name, _, p in places if p.leader is None and not running.issuperset(p.replicas)]
     if leaderless:
         then = "Start the nodes of the replicas. If these are lost for good: ottla partition elect TOPIC --unclean"
         yield Finding(ERROR, f"{_few_have(leaderless)} no leader.", then)

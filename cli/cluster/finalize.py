@@ -9,7 +9,7 @@ from ottla.client.errors import OttlaError
 from ..options import confirm
 from ..output import talk
 from ..problems import NotFound
-from ..sdk import with_client
+from ..sdk import describe_cluster, with_client
 from .upgrade import answers_of, hindrances, is_usable, level_of, next_level
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ POLL_S = 0.1
 
 def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     """Ask for confirmation, save copies of the metadata, and raise the level. Raises OttlaError if a node is unfit."""
-    cluster = with_client(servers, lambda client: client.admin.describe_cluster())
+    cluster = with_client(servers, describe_cluster)
     target = next_level(cluster)
     if target is None:
         talk(f"Nothing changed: the cluster is at level {level_of(cluster)}, and no node knows a higher one.")
@@ -53,7 +53,7 @@ async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> N
         talk(f"n{number} saved the metadata in {path}")
     talk(f"The cluster is at level {target}.")
     for _ in range(round(SEAL_WAIT_S / POLL_S)):
-        if is_usable(await client.admin.describe_cluster(), target):
+        if is_usable(await describe_cluster(client), target):
             return
         await asyncio.sleep(POLL_S)
     talk("What it brings can be used when all nodes have sealed their data directories: ottla upgrade status")

@@ -4,6 +4,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from ottla.client.errors import NotAuthorized
+
 from ..output import Output, show_document, show_table, talk
 from ..problems import EXIT_DONE, EXIT_FAILED
 from .http_probe import describe, is_ready
@@ -26,13 +28,23 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
     deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
     waiting = watch and exit_when_healthy
     while True:
-        health = observe(seeds)
+        health = _observe_with_hints(servers, seeds)
         done = _is_done(health["healthy"], watch, exit_when_healthy, deadline_s)
         if done or not waiting:
             _show(health, output)
         if done:
             return EXIT_DONE if health["healthy"] else EXIT_FAILED
         time.sleep(POLL_S if waiting else REDRAW_S)
+
+
+def _observe_with_hints(servers: str, seeds: list[Address]) -> dict[str, Any]:
+    try:
+        return observe(seeds)
+    except NotAuthorized as error:
+        from ..sdk import advise
+
+        error.hint = advise(error, servers) or error.hint
+        raise
 
 
 def _is_done(healthy: bool, watch: bool, exit_when_healthy: bool, deadline_s: float | None) -> bool:

@@ -64,8 +64,8 @@ def is_ready(host: str, port: int) -> bool:
     return answer is not None and answer[0] == 200
 
 
-def _login(host: str, port: int) -> dict[str, str]:
-    """Log in as the environment says. Raises AuthenticationFailed."""
+def _login(host: str, port: int) -> dict[str, str] | None:
+    """Log in as the environment says. Returns the headers, or None without an answer. Raises AuthenticationFailed."""
     import asyncio
 
     import aiohttp
@@ -90,17 +90,18 @@ def _login(host: str, port: int) -> dict[str, str]:
     try:
         return {"Authorization": f"Bearer {asyncio.run(token())}"}
     except NoAnswer:
-        return {}
+        return None
 
 
 def describe(host: str, port: int) -> dict[str, Any] | None:
     """Return what the node reports of itself (state, quorum leader and term, voters ...), or None without an answer.
 
-    Raises OttlaError if this is the node's Kafka port.
+    Raises OttlaError if this is the node's Kafka port, or if the node refuses the login or the request.
     """
     answer = get(host, port, "/v1/node")
     if answer is not None and answer[0] == 401:
-        answer = get(host, port, "/v1/node", headers=_login(host, port))
+        headers = _login(host, port)
+        answer = None if headers is None else get(host, port, "/v1/node", headers=headers)
     if answer is not None and answer[1].startswith(WRONG_PORT):
         from ottla.client.errors import OttlaError
 
@@ -110,6 +111,8 @@ def describe(host: str, port: int) -> dict[str, Any] | None:
         from ottla.client.errors import ConnectFailed
 
         raise ConnectFailed([(f"{host}:{port}", "this cluster accepts only TLS from other machines")])
+    if answer is not None and answer[0] in (401, 403):
+        _raise_refusal(host, port, *answer)
     if answer is None or answer[0] != 200:
         return None
     try:
@@ -117,3 +120,20 @@ def describe(host: str, port: int) -> dict[str, Any] | None:
     except ValueError:
         return None
     return document if isinstance(document, dict) else None
+
+
+def _raise_refusal(host: str, port: int, status: int, body: bytes) -> None:
+    """Raise the error in a response with the status 401 or 403."""
+    from ottla.client.errors import AuthenticationFailed, NotAuthorized, OttlaError
+    from ottla.protocol.error_codes import ErrorCode
+
+    try:
+        problem = json.loads(body)
+        code, detail, hint = str(problem["code"]), str(problem["detail"]), str(problem.get("hint", ""))
+    except (ValueError, TypeError, KeyError):  # of a proxy
+        raise AuthenticationFailed(f"{host}:{port} refused the request with the status {status}.") from None
+    if status == 401:
+        raise AuthenticationFailed(f"{host}:{port}: {detail}")
+    if code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code:
+        raise NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, detail)
+    raise OttlaError(f"{host}:{port}: {detail}", code=code, hint=hint)

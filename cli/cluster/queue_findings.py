@@ -5,10 +5,11 @@ from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from ottla.client.errors import OttlaError
+from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.protocol.group_fields import SHARE
 
 from ..output import counted, visible
+from ..sdk import advise
 
 if TYPE_CHECKING:
     from ottla.client.administration.queues import QueueDescription
@@ -28,21 +29,33 @@ async def queue_problems(client: "Client") -> list[Problem]:
     """Return the problems of all queues whose nodes answer."""
     try:
         listed = await client.admin.list_groups()
-        groups = [group.group_id for group in listed.groups if group.group_type == SHARE][:GROUPS_MAX]
-        described = await asyncio.gather(*map(client.admin.describe_group, groups))
+        groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
+        described = await asyncio.gather(*map(client.admin.describe_group, groups[:GROUPS_MAX]))
+    except NotAuthorized as error:
+        return [_not_examined("Queues were", error)]
     except OttlaError:
         return []  # the findings about nodes have the reason
     now_ms = client.cluster.clock.now_ms()
     found: list[Problem] = []
+    if len(groups) > GROUPS_MAX:
+        what = f"Only the queues of {GROUPS_MAX} of {len(groups):,} groups were examined."
+        found.append((False, what, "List all: ottla queue ls"))
     for group in described:
         for topic in dict.fromkeys(partition.topic for partition in group.partitions):
             try:
                 queue = await client.admin.describe_queue(topic, group.group_id)
                 configs = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
+            except NotAuthorized as error:
+                found.append(_not_examined(f"{visible(topic)} for {visible(group.group_id)} was", error))
+                continue
             except OttlaError:
                 continue
             found += _problems(queue, configs, now_ms)
     return found
+
+
+def _not_examined(subject: str, error: NotAuthorized) -> Problem:
+    return True, f"{subject} not examined: {visible(str(error.args[0])).rstrip('.')}.", advise(error, "") or ""
 
 
 def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int) -> Iterator[Problem]:

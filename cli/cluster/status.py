@@ -6,12 +6,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table
-from ..sdk import with_client
+from ..sdk import describe_cluster, missing_permission, with_client
 from .upgrade import answer_of, answers_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
+    from ottla.client.errors import OttlaError
     from ottla.protocol.records import PartitionMetadata, TopicMetadata
 
 NODE_COLUMNS: tuple[str, ...] = (
@@ -28,26 +29,32 @@ NODE_COLUMNS: tuple[str, ...] = (
     "version",
 )
 SPARE_COLUMNS = ("version", "holds", "rack", "log", "quorum", "leads", "free")
+HIDDEN_TOPICS = "This user may not see all topics, so the figures of topics and partitions are incomplete."
 REDRAW_S = 1.0
 CLEAR = "\x1b[H\x1b[2J"
 
 
 def show_status(servers: str, output: Output, watch: bool) -> None:
-    """Print the state of the cluster once, or with ``watch`` every second until Ctrl-C."""
+    """Print the state of the cluster once, or with ``watch`` every second until Ctrl-C.
+
+    If the user may not see all topics, NotAuthorized is raised last.
+    """
     while True:
-        document = with_client(servers, _ask)
+        document, refusal = with_client(servers, _ask)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         _show(document, output)
-        if not watch:
-            return
         sys.stdout.flush()
+        if not watch:
+            break
         time.sleep(REDRAW_S)
+    if refusal is not None:
+        raise refusal
 
 
 def list_nodes(servers: str, output: Output) -> None:
     """Print a row for each node."""
-    cluster = with_client(servers, lambda client: client.admin.describe_cluster())
+    cluster = with_client(servers, describe_cluster)
     rows = [describe_node(node, cluster) for node in cluster.nodes]
     columns = with_machine(NODE_COLUMNS, rows)
     show_rows(_readable(rows) if output is Output.table else rows, columns, output, SPARE_COLUMNS)
@@ -59,11 +66,14 @@ def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> t
     return (columns[0], "machine", *columns[1:]) if len({*machines}) < len(machines) else tuple(columns)
 
 
-async def _ask(client: "Client") -> dict[str, Any]:
-    return describe_all(await client.admin.describe_cluster(), await client.admin.list_topics())
+async def _ask(client: "Client") -> "tuple[dict[str, Any], OttlaError | None]":
+    cluster, refusal = await describe_cluster(client), await missing_permission(client, "describe", "topic")
+    return describe_all(cluster, await client.admin.list_topics(), sees_all=refusal is None), refusal
 
 
-def describe_all(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> dict[str, Any]:
+def describe_all(
+    cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]", *, sees_all: bool = True
+) -> dict[str, Any]:
     """Return the state of the cluster as a document for JSON and YAML."""
     summaries = [summarize(topic) for topic in topics]
     return {
@@ -78,7 +88,7 @@ def describe_all(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ..
         "under_replicated": sum(row["under_replicated"] for row in summaries),
         "leaderless": sum(row["leaderless"] for row in summaries),
         "nodes": [describe_node(node, cluster) for node in cluster.nodes],
-        "problems": list(_problems(cluster)),
+        "problems": [*_problems(cluster), *(() if sees_all else (HIDDEN_TOPICS,))],
     }
 
 

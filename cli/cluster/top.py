@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..output import Output, show_document
-from ..sdk import with_client
+from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .status import describe_all
 from .top_figures import GroupFigures, Look, NodeFigures, TopicFigures, compare, read_figures
 from .top_view import paint, show_plain
@@ -47,7 +47,8 @@ def top(servers: str, interval_s: float, iterations: int | None, output: Output)
                 show(document)
                 shown += 1
                 if shown == iterations:
-                    return
+                    break
+        await require_permission(client, "describe", "topic")
 
     with_client(servers, work)
 
@@ -95,14 +96,14 @@ async def _look(client: "Client", session: "aiohttp.ClientSession") -> Look:
 
     Raises OttlaError if no node answers.
     """
-    cluster, topics = await asyncio.gather(client.admin.describe_cluster(), client.admin.list_topics())
+    cluster, topics = await asyncio.gather(describe_cluster(client), client.admin.list_topics())
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
     figures, ends, (groups, unseen) = await asyncio.gather(
         _scrape_all(client, session, cluster), _ends(client, named[:TOPICS_MAX]), _groups(client.admin)
     )
     return Look(
         client.cluster.clock.monotonic(),
-        describe_all(cluster, topics),
+        describe_all(cluster, topics, sees_all=await missing_permission(client, "describe", "topic") is None),
         figures,
         ends,
         groups,

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
 from ..output import Output, show_document, show_table
-from ..sdk import with_client
+from ..sdk import describe_cluster, with_client
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
@@ -17,7 +17,7 @@ RETIRE_LEVEL = 2
 
 def show_upgrade(servers: str, output: Output) -> None:
     """Print the state of an upgrade."""
-    document = describe_upgrade(with_client(servers, lambda client: client.admin.describe_cluster()))
+    document = describe_upgrade(with_client(servers, describe_cluster))
     if output is not Output.table:
         show_document(document, output)
         return

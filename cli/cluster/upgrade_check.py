@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..output import Output, counted, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
-from ..sdk import with_client
+from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
 from .status import idle_voters, summarize, voters_of
 from .upgrade import answers_of, level_of
@@ -50,7 +50,8 @@ async def _ask(
 ) -> "tuple[ClusterDescription, tuple[TopicMetadata, ...], dict[int, tuple[ConfigEntry, ...]]]":
     from ottla.log.model import BrokerId
 
-    cluster = await client.admin.describe_cluster()
+    cluster = await describe_cluster(client)
+    await require_permission(client, "describe", "topic")
     settings = {number: await client.admin.broker_config(BrokerId(number)) for number, _ in answers_of(cluster)}
     return cluster, await client.admin.list_topics(), settings
 

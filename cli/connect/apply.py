@@ -5,7 +5,7 @@ from pathlib import Path
 
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.connect.configuration import read_tables
-from ottla.connect.workers.changes import change
+from ottla.connect.workers.changes import change, check_may_change
 from ottla.connect.workers.configs import Configs, Records, created
 from ottla.connect.workers.groups import create_topics, group_of
 from ottla.connect.workers.overview import Overview, overview
@@ -21,8 +21,7 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
     group, wanted = group_of(group_text), read(Path(file))
 
     async def look(client: Client) -> Overview:
-        if not dry_run:
-            await create_topics(client, group)
+        await create_topics(client, group, validate_only=dry_run)
         return await overview(client, group)
 
     found = with_client(servers, look)
@@ -35,6 +34,7 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
         talk("Nothing changes.")
         return
     if dry_run:
+        with_client(servers, lambda client: check_may_change(client, group))
         return
     confirm(f"Change {counted(len(changed), 'connector')}?", yes)
 

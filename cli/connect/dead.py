@@ -2,6 +2,7 @@
 
 from ottla.connect.letters import DeadLetter, retry_letters, waiting_letters
 
+from ..incomplete import incomplete
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
 from ..sdk import with_client
@@ -34,6 +35,7 @@ def retry_dead(name: str, servers: str, *, yes: bool) -> None:
     topics = ", ".join(sorted({each.topic for each in letters}))
     confirm(f"Write {counted(len(letters), 'record')} into {topics} again, for all readers?", yes)
     done = with_client(servers, lambda client: retry_letters(client, name, letters))
-    cut = len(letters) - done
-    left = f" {cut} of them had been cut for their size, and are left out." if cut else ""
-    talk(f"Wrote {counted(done, 'record')}.{left}")
+    talk(f"Wrote {counted(done, 'record')}.")
+    if cut := len(letters) - done:
+        message = f"{cut} of them had been cut for their size, and are left out."
+        raise incomplete(message, "Send them again from their origin.")

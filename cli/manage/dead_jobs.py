@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import DEAD_LETTER_HEADER, TAKING_HEADER, DeadJob
 
+from ..incomplete import incomplete
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
 from ..problems import NotFound
-from ..sdk import with_client
+from ..sdk import require_permission, with_client
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -53,7 +54,10 @@ async def _letters(client: "Client", topic: str, group: str) -> list[Letter]:
 
 
 async def _is_missing(client: "Client", topic: str) -> bool:
-    return all(known.name != topic for known in await client.admin.list_topics(current=True))
+    if any(known.name == topic for known in await client.admin.list_topics(current=True)):
+        return False
+    await require_permission(client, "describe", "topic", topic)
+    return True
 
 
 def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> Letter | None:
@@ -109,4 +113,7 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     if others := results[ErrorCode.INVALID_RECORD_STATE]:
         talk(f"{counted(others, 'job')} had been given back before.")
     if gone := results[ErrorCode.OFFSET_OUT_OF_RANGE]:
-        talk(f"{counted(gone, 'record')} of {topic} had been deleted. Their dead letters still have the values.")
+        message = f"{counted(gone, 'record')} of {topic} had been deleted, and cannot be taken again."
+        raise incomplete(message, "Their dead letters still have the values.")
+    if failed := sorted(code.name for code in results.keys() - {ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE}):
+        raise incomplete(f"some jobs were not given back: {', '.join(failed)}.")

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ..output import Output, show_rows, talk
 from ..problems import UsageProblem
 from ..records.places import Moment, parse_place
-from ..sdk import with_client
+from ..sdk import validating, with_client
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -66,10 +66,13 @@ def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
         talk(f"Offset {offset} is above the end, so no record stays there: {', '.join(shorter[:NAMED_MAX])}{more}.")
 
 
-def trim(servers: str, plan: TrimPlan) -> None:
-    """Delete the planned records."""
+def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False) -> None:
+    """Delete the planned records, or with ``dry_run`` let their leaders check that."""
     targets: dict[int, int | None] = {
         number: after for number, (before, after) in plan.starts.items() if after > before
     }
-    if targets:
+    if targets and dry_run:
+        with validating():
+            with_client(servers, lambda client: client.admin.delete_records(plan.topic, targets, validate_only=True))
+    elif targets:
         with_client(servers, lambda client: client.admin.delete_records(plan.topic, targets))

@@ -7,9 +7,10 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ottla.client.errors import OttlaError, RequestFailed
+from ottla.client.errors import RequestFailed
 
 from ..cluster.status import CLEAR, REDRAW_S
+from ..incomplete import check_complete, incomplete, leaderless_partitions, some_of
 from ..options import confirm
 from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
 from ..problems import NotFound, UsageProblem
@@ -17,7 +18,7 @@ from ..records.places import parse_place
 from ..sdk import with_client
 
 if TYPE_CHECKING:
-    from ottla.client.administration.group_descriptions import GroupDescription, OffsetChange, Place
+    from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange, Place
     from ottla.client.client import Client
 
 T = TypeVar("T")
@@ -32,19 +33,15 @@ _WHAT = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})(:(?P<partition>[0-9]{1,9})
 
 
 def list_all(servers: str, output: Output) -> None:
-    """Print a row for each group. If a node did not answer, its groups are missing, and OttlaError is raised last."""
+    """Print a row for each group. If some may be missing, OttlaError is raised last."""
     from ottla.client.administration.group_descriptions import listed_document
 
-    found = with_client(servers, lambda client: client.admin.list_groups())
+    async def find(client: "Client") -> "tuple[GroupList, list[str]]":
+        return await client.admin.list_groups(), await leaderless_partitions(client, "__consumer_offsets")
+
+    found, leaderless = with_client(servers, find)
     show_rows([listed_document(group) for group in found.groups], LIST_COLUMNS, output)
-    if found.unanswered:
-        sys.stdout.flush()
-        said = "; ".join(f"n{node}: {problem.rstrip('.')}" for node, problem in sorted(found.unanswered.items()))
-        raise OttlaError(
-            f"groups may be missing, because not all nodes answered ({said}).",
-            code="OTTLA-INCOMPLETE",
-            hint="Find out why: ottla doctor",
-        )
+    check_complete(found.unanswered, "groups", leaderless)
 
 
 def show(servers: str, name: str, watch: bool, output: Output) -> None:
@@ -55,6 +52,8 @@ def show(servers: str, name: str, watch: bool, output: Output) -> None:
             sys.stdout.write(CLEAR)
         show_description(described, output)
         if not watch:
+            if unknown := [f"{each.topic}-{each.partition}" for each in described.partitions if each.end is None]:
+                raise incomplete(f"the lag lacks that of {some_of(unknown)}, whose end offset is unknown.")
             return
         sys.stdout.flush()
         time.sleep(REDRAW_S)

@@ -6,11 +6,11 @@ from ottla.client.administration.transaction_documents import hanging_document
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
+from ..incomplete import check_complete, leaderless_partitions
 from ..options import confirm
 from ..output import Output, show_rows, talk
 from ..problems import NotFound, UsageProblem
 from ..sdk import with_client
-from .incomplete import check_complete
 
 COLUMNS = ("topic", "partition", "producer", "epoch", "offset")
 _PLACE = re.compile(r"(?P<topic>[^:]+):(?P<partition>[0-9]{1,9})", re.ASCII)
@@ -20,7 +20,7 @@ def list_hanging(servers: str, output: Output) -> None:
     """Print a row for each hanging transaction. If a node did not answer, OttlaError is raised last."""
     found = with_client(servers, lambda client: client.admin.list_hanging_transactions())
     show_rows([hanging_document(each) for each in found.transactions], COLUMNS, output)
-    check_complete(found.unanswered)
+    check_complete(found.unanswered, leaderless=with_client(servers, leaderless_partitions))
 
 
 def abort_hanging(servers: str, place: str, producer: int, *, dry_run: bool, yes: bool, output: Output) -> None:

@@ -10,8 +10,8 @@ from ..cluster.upgrade import RETIRE_LEVEL, answers_of, is_usable
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
 from ..problems import NotFound
-from ..sdk import with_client
-from .partitions import report, until_moved
+from ..sdk import describe_cluster, missing_permission, require_permission, validating, with_client
+from .partitions import report, until_moved, validate_moves
 from .rebalance import COLUMNS, machines_of, racks_of, replicas_of, row_of
 from .second_node import second_node_warning
 
@@ -48,10 +48,15 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
     async def work(client: "Client") -> None:
         name, nodes, cluster = await _choose(client, where)
         topics = await client.admin.list_topics()
-        leads = sum(state.leader in nodes for topic in topics for state in topic.partitions)
+        if (refusal := await missing_permission(client, "describe", "topic")) is not None:
+            talk(f"Warning: only some partitions are checked: {refusal.args[0]}")
         if warning := second_node_warning(name, nodes, cluster, topics):
             talk(warning)
         if dry_run:
+            await _validate_drain(client, nodes)
+            states = [state for topic in topics for state in topic.partitions if state.leader in nodes]
+            others = racks_of(node.endpoint for node in cluster.nodes).keys() - {*nodes}
+            leads = sum(not others.isdisjoint(state.isr) for state in states)
             talk(f"Would drain {name}: {counted(leads, 'partition')} would be led by others.")
             return
         for node in nodes:
@@ -71,12 +76,21 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
     with_client(servers, work)
 
 
+async def _validate_drain(client: "Client", nodes: tuple[int, ...]) -> None:
+    with validating():
+        for node in nodes:
+            await client.admin.drain_node(node, validate_only=True)
+
+
 def undrain(servers: str, where: str, dry_run: bool) -> None:
     """Let a drained node, or all nodes of a machine, lead partitions again."""
 
     async def work(client: "Client") -> None:
         name, nodes, _ = await _choose(client, where)
         if dry_run:
+            with validating():
+                for node in nodes:
+                    await client.admin.undrain_node(node, validate_only=True)
             talk(f"Would undrain {name}.")
             return
         for node in nodes:
@@ -104,6 +118,7 @@ def decommission(
     stays = next(filter(None, (why_it_stays(cluster, node, name) for node in nodes)), None)
     leaves = stays is None and (watch or not moving)
     if dry_run:
+        with_client(servers, lambda client: _validate(client, plan))
         then = f" The cluster would forget {name}." if leaves else ""
         talk(f"{counted(moving, 'replica')} would leave {name}.{then} Nothing changed.")
         return
@@ -150,7 +165,7 @@ def why_it_stays(cluster: "ClusterDescription", node: int, name: str = "") -> st
 async def _retire(client: "Client", node: int) -> None:
     """Remove a stopped node from the cluster, once the cluster has noticed that it stopped."""
     for _ in range(round(FENCE_WAIT_S / POLL_S)):
-        nodes = (await client.admin.describe_cluster()).nodes
+        nodes = (await describe_cluster(client)).nodes
         if all(known.endpoint.fenced for known in nodes if known.endpoint.broker_id == node):
             break
         await asyncio.sleep(POLL_S)
@@ -171,6 +186,7 @@ async def _plan(client: "Client", where: str, by: int | None) -> Plan:
             why = "it is the same node" if by in nodes else "it is drained, or does not run"
             hint = "" if by in nodes else f"Start it, or bring it back: ottla node undrain {by}"
             raise OttlaError(f"n{by} cannot take over from {name}: {why}.", code="OTTLA-NODE-AWAY", hint=hint)
+    await require_permission(client, "describe", "topic")
     topics = await client.admin.list_topics(current=True)
     partitions = replicas_of(topics)
     try:
@@ -186,6 +202,11 @@ async def _plan(client: "Client", where: str, by: int | None) -> Plan:
     under_way = [(topic, state.partition) for topic, state in held if {*state.removing} & {*nodes}]
     leaderless = [f"{topic}-{state.partition}" for topic, state in held if state.leader is None]
     return Plan(chosen, moves, under_way, leaderless)
+
+
+async def _validate(client: "Client", plan: Plan) -> None:
+    await _validate_drain(client, plan.chosen.nodes)
+    await validate_moves(client, {move.place: list(move.after) for move in plan.moves})
 
 
 async def _carry_out(client: "Client", plan: Plan, watch: bool) -> None:
@@ -205,7 +226,7 @@ async def _carry_out(client: "Client", plan: Plan, watch: bool) -> None:
 
 async def _choose(client: "Client", where: str) -> Chosen:
     """Find the node with this number, or the nodes of the machine with this name. Raises NotFound."""
-    cluster = await client.admin.describe_cluster()
+    cluster = await describe_cluster(client)
     endpoints = [known.endpoint for known in cluster.nodes]
     if where.isdigit():
         nodes, name, kind = [e.broker_id for e in endpoints if e.broker_id == int(where)], f"n{where}", "node"

@@ -6,12 +6,16 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.log.model import BrokerId
+
 from ..cluster.status import CLEAR, REDRAW_S
+from ..incomplete import check_complete, incomplete, some_of
 from ..options import confirm
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk, visible
 from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
-from ..sdk import with_client
+from ..sdk import advise, require_permission, validating, with_client
 from .replica_places import OnDisk, Place, replicas_by_node
 
 if TYPE_CHECKING:
@@ -25,54 +29,79 @@ REPLICA_COLUMNS = ("node", "role", "in_sync", "log_end", "lag", "left", "directo
 POLL_S = 0.5
 
 Disks = Mapping[int, Mapping[Place, OnDisk]]
+Errors = Mapping[int, OttlaError]
 
 
 def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: bool, output: Output) -> None:
     """Print a row for each partition, with the bytes that its moves still have to copy."""
 
-    async def ask(client: "Client") -> list[dict[str, Any]]:
+    async def ask(client: "Client") -> tuple[list[dict[str, Any]], Errors]:
         topics = [known for known in await client.admin.list_topics() if topic in (None, known.name)]
         if topic is not None and not topics:
-            raise NotFound(f"there is no topic {topic}", hint="List all topics: ottla topic ls")
+            topics = [await find_topic(client, topic)]
         states = await client.admin.replica_states(topics)
-        disks = await replicas_by_node(client, (each.broker for replicas in states.values() for each in replicas))
+        disks, errors = await replicas_by_node(
+            client, (each.broker for replicas in states.values() for each in replicas)
+        )
         rows = [
             _row(known.name, state, states[known.name, state.partition], disks)
             for known in topics
             for state in known.partitions
         ]
-        return [row for row in rows if row["adding"] or row["removing"] or row["directory_moves"] or not reassigning]
+        moving = [row for row in rows if row["adding"] or row["removing"] or row["directory_moves"]]
+        return moving if reassigning else rows, errors
 
     while True:
-        rows = with_client(servers, ask)
+        rows, errors = with_client(servers, ask)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         shown = [{**row, "left": _left(row)} for row in rows] if output is Output.table else rows
         if reassigning and not rows and output is Output.table:
-            talk("No partition is being moved.")
+            talk("No partition is being moved between nodes." if errors else "No partition is being moved.")
         else:
             show_rows(shown, COLUMNS, output, SPARE_COLUMNS)
         if not watch:
+            _check_directories(errors, is_needed=reassigning)
             return
         sys.stdout.flush()
         time.sleep(REDRAW_S)
 
 
+def _check_directories(errors: Errors, *, is_needed: bool = False) -> None:
+    """Raise OttlaError if a node did not list its log directories.
+
+    Users without that permission get a note instead, unless the directories are part of what they asked for.
+    """
+    refusal = next((error for error in errors.values() if isinstance(error, NotAuthorized)), None)
+    if refusal is None:
+        check_complete({BrokerId(node): str(error) for node, error in errors.items()}, "log directories")
+    elif is_needed:
+        raise incomplete(f"moves between log directories may be missing: {refusal.args[0]}", advise(refusal, "") or "")
+    else:
+        talk(f"Log directories are not shown: {refusal.args[0]}")
+
+
 def show_partition(servers: str, topic: str, number: int, output: Output) -> None:
     """Print a partition, with a row for each replica."""
 
-    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], Disks]:
+    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], tuple[Disks, Errors]]:
         known = await find_topic(client, topic)
         state = partition_of(known, number)
         replicas = (await client.admin.replica_states([known]))[topic, number]
         return state, replicas, await replicas_by_node(client, state.replicas)
 
-    state, replicas, disks = with_client(servers, ask)
+    state, replicas, (disks, errors) = with_client(servers, ask)
     rows = [_replica(state, replica, disks[replica.broker].get((topic, number))) for replica in replicas]
     document = {**_row(topic, state, replicas, disks), "replicas": rows}
     if output is not Output.table:
         show_document(document, output)
-        return
+    else:
+        _show_replicas(topic, state, document)
+    _check_directories(errors)
+
+
+def _show_replicas(topic: str, state: "PartitionMetadata", document: Mapping[str, Any]) -> None:
+    number, rows = state.partition, document["replicas"]
     eligible = "".join(f", eligible {','.join(map(str, state.elr))}" for _ in state.elr[:1])
     last = f", last led by {state.last_known_leader}" if state.last_known_leader is not None else ""
     leader = "no leader" if state.leader is None else f"leader {state.leader}"
@@ -111,13 +140,14 @@ def move_partitions(
         known = await find_topic(client, topic)
         chosen = [partition_of(known, number) for number in numbers] if numbers else list(known.partitions)
         await check_nodes(client, target or ())
-        for state in chosen:
+        moves = {(topic, state.partition): target for state in chosen}
+        changed = await _validated(client, moves) if dry_run else await client.admin.move_partitions(moves)
+        refused = {each.partition for each in changed.failed}
+        for state in (state for state in chosen if state.partition not in refused):
             before = ",".join(map(str, state.replicas))
             after = "the replicas before its move" if target is None else ",".join(map(str, target))
             talk(f"{'Would move' if dry_run else 'Moving'} {topic}-{state.partition}: {before} -> {after}")
-        moves = {(topic, state.partition): target for state in chosen}
-        if not dry_run:
-            report(await client.admin.move_partitions(moves))
+        report(changed)
         if output is not Output.table:
             rows = [
                 {"topic": topic, "partition": each.partition, "from": list(each.replicas), "to": target}
@@ -158,7 +188,17 @@ def elect(
         talk("Every partition has a leader." if unclean else "Every partition is led by its preferred replica.")
         return
     names = ", ".join(f"{topic}-{state.partition}" for state in chosen)
+    places = [(topic, state.partition) for state in chosen]
     if dry_run:
+        with validating():
+            report(
+                with_client(
+                    servers,
+                    lambda client: client.admin.elect_leaders(
+                        places, unclean=unclean, leader=leader, validate_only=True
+                    ),
+                )
+            )
         talk(f"Would elect leaders of {names}.")
         return
     if unclean:
@@ -167,10 +207,23 @@ def elect(
             "for ever. Go on?",
             yes,
         )
-    places = [(topic, state.partition) for state in chosen]
     changed = with_client(servers, lambda client: client.admin.elect_leaders(places, unclean=unclean, leader=leader))
     report(changed)
     talk(f"{counted(changed.changed, 'leader')} elected.")
+
+
+async def validate_moves(client: "Client", moves: Mapping[Place, Sequence[int] | None]) -> None:
+    """Raise the error with which the cluster would refuse one of these moves."""
+    report(await _validated(client, moves))
+
+
+async def _validated(client: "Client", moves: Mapping[Place, Sequence[int] | None]) -> "Changed":
+    from ottla.client.administration.reassignment import Changed
+
+    changed = Changed(0, ())
+    with validating():
+        changed = await client.admin.move_partitions(moves, validate_only=True)
+    return changed
 
 
 def report(changed: "Changed") -> None:
@@ -185,10 +238,11 @@ def report(changed: "Changed") -> None:
 
 
 async def find_topic(client: "Client", name: str) -> "TopicMetadata":
-    """Return a topic's metadata. Raises NotFound."""
+    """Return a topic's metadata. Raises NotFound, and NotAuthorized if the user may not see it."""
     for topic in await client.admin.list_topics(current=True):
         if topic.name == name:
             return topic
+    await require_permission(client, "describe", "topic", name)
     raise NotFound(f"there is no topic {name}", hint="List all topics: ottla topic ls")
 
 
@@ -201,9 +255,21 @@ async def check_nodes(client: "Client", numbers: Iterable[int]) -> None:
 
 
 async def until_moved(client: "Client", moves: Mapping[Place, Sequence[int] | None]) -> None:
-    """Report the progress of moves until all are done or cancelled."""
+    """Report the progress of moves until all have ended. Raises OttlaError if one has not reached its target."""
     with progress("copying", None, in_bytes=True) as bar:
         await _watch_moves(client, moves, bar)
+    topics = await client.admin.list_topics()
+    replicas = {(topic.name, state.partition): state.replicas for topic in topics for state in topic.partitions}
+    missed = [
+        f"{topic}-{number}"
+        for (topic, number), target in moves.items()
+        if target is not None and {*replicas.get((topic, number), ())} != {*target}
+    ]
+    if missed:
+        message = (
+            f"the move of {some_of(missed)} did not complete: it was cancelled or changed, or the topic was deleted."
+        )
+        raise incomplete(message, "See the replicas: ottla partition ls")
     talk("Done.")
 
 

@@ -13,10 +13,10 @@ from ottla.protocol.group_fields import SHARE
 from ottla.protocol.units import DURATION, amount
 
 from ..cluster.status import CLEAR, REDRAW_S
+from ..incomplete import check_complete, check_partitions, leaderless_partitions
 from ..output import Output, plain, show_document, show_rows, show_table, talk
 from ..problems import NotFound, UsageProblem
 from ..sdk import with_client
-from .incomplete import check_complete
 
 if TYPE_CHECKING:
     from ottla.client.administration.queues import QueueDescription
@@ -30,7 +30,7 @@ JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
 def list_all(servers: str, output: Output) -> None:
     """Print a row for each queue. If a node did not answer, OttlaError is raised last."""
 
-    async def find(client: "Client") -> tuple[list[dict[str, Any]], Mapping[BrokerId, str]]:
+    async def find(client: "Client") -> tuple[list[dict[str, Any]], Mapping[BrokerId, str], list[str]]:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
         rows = []
@@ -42,11 +42,12 @@ def list_all(servers: str, output: Output) -> None:
                 rows.append(
                     {"topic": topic, "group": found.group_id, "unfinished": jobs, "members": len(found.members)}
                 )
-        return sorted(rows, key=lambda row: (row["topic"], row["group"])), listed.unanswered
+        rows.sort(key=lambda row: (row["topic"], row["group"]))
+        return rows, listed.unanswered, await leaderless_partitions(client, "__consumer_offsets")
 
-    rows, unanswered = with_client(servers, find)
+    rows, unanswered, leaderless = with_client(servers, find)
     show_rows(rows, LIST_COLUMNS, output)
-    check_complete(unanswered, "queues")
+    check_complete(unanswered, "queues", leaderless)
 
 
 def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> None:
@@ -63,6 +64,7 @@ def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> N
         else:
             show_document(document, output)
         if not watch:
+            check_partitions(topic, [row["partition"] for row in document["partitions"] if row["problem"]], "jobs")
             return
         sys.stdout.flush()
         time.sleep(REDRAW_S)

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 from ..cluster.status import idle_voters, spare_voters, voters_of
 from ..cluster.upgrade import answers_of
 from ..output import Output, counted, show_rows, talk
-from ..sdk import with_client
+from ..sdk import describe_cluster, with_client
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -15,7 +15,7 @@ COLUMNS = ("node", "address", "role", "answers", "behind", "rack")
 
 def list_voters(servers: str, output: Output) -> None:
     """Print a row for each voter, and how many may fail."""
-    cluster = with_client(servers, lambda client: client.admin.describe_cluster())
+    cluster = with_client(servers, describe_cluster)
     show_rows(rows_of(cluster), COLUMNS, output)
     spare, idle = max(0, spare_voters(cluster)), ", ".join(f"n{number}" for number in idle_voters(cluster))
     without = f" Without part in the quorum: {idle}." if idle else ""

@@ -1,14 +1,16 @@
 """`ottla rebalance`: spreads replicas and leaders evenly over nodes and racks."""
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import OttlaError
+from ottla.protocol.error_codes import ErrorCode
 
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
-from ..sdk import with_client
-from .partitions import report, until_moved
+from ..sdk import describe_cluster, require_permission, with_client
+from .partitions import report, until_moved, validate_moves
 
 if TYPE_CHECKING:
     from ottla.client.administration.rebalancing import Machines, Move, Place, Racks, Replicas
@@ -23,8 +25,9 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
     from ottla.client.administration.rebalancing import plan
 
     async def ask(client: "Client") -> "list[Move]":
+        cluster = await describe_cluster(client)
+        await require_permission(client, "describe", "topic")
         topics = await client.admin.list_topics(current=True)
-        cluster = await client.admin.describe_cluster()
         endpoints = [node.endpoint for node in cluster.nodes]
         partitions, racks = replicas_of(topics), racks_of(endpoints)
         away = sorted({broker for replicas in partitions.values() for broker in replicas if broker not in racks})
@@ -46,6 +49,7 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
     copies = sum(len(move.adds) for move in moves)
     summary = f"{counted(len(moves), 'partition')} to change, {counted(copies, 'replica')} to copy"
     if dry_run:
+        with_client(servers, lambda client: validate_moves(client, {move.place: move.after for move in moves}))
         talk(f"{summary}. Nothing changed.")
         return
     confirm(f"{summary}. Go on?", yes)
@@ -57,13 +61,14 @@ async def carry_out(client: "Client", moves: "Sequence[Move]", *, watch: bool) -
     asked = {move.place: list(move.after) for move in moves}
     report(await client.admin.move_partitions(asked))
     in_place = [move.place for move in moves if not move.adds]
-    if in_place:
-        await client.admin.elect_leaders(in_place)
+    elected = await client.admin.elect_leaders(in_place)
     if watch:
         await until_moved(client, asked)
-        await client.admin.elect_leaders(list(asked))
+        elected = await client.admin.elect_leaders(list(asked))
     else:
         talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
+    failed = tuple(each for each in elected.failed if each.error is not ErrorCode.ELECTION_NOT_NEEDED)
+    report(replace(elected, failed=failed))
 
 
 def racks_of(endpoints: "Iterable[BrokerEndpoint]") -> "Racks":

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.client.administration.permissions import is_unknown_request
 from ottla.client.errors import OttlaError
 
 if TYPE_CHECKING:
@@ -41,15 +42,20 @@ async def replicas_of(client: "Client", node: int) -> dict[Place, OnDisk]:
     return found
 
 
-async def replicas_by_node(client: "Client", nodes: Iterable[int]) -> dict[int, dict[Place, OnDisk]]:
-    """Return the replicas of these nodes. A node that is down, or that refuses to answer, has none."""
+async def replicas_by_node(
+    client: "Client", nodes: Iterable[int]
+) -> tuple[dict[int, dict[Place, OnDisk]], dict[int, OttlaError]]:
+    """Return the replicas of these nodes, and the errors of those that did not answer. A fenced node has neither."""
     alive = {number for number, endpoint in client.cluster.brokers.items() if not endpoint.fenced}
+    errors: dict[int, OttlaError] = {}
 
     async def ask(node: int) -> dict[Place, OnDisk]:
         try:
             return await replicas_of(client, node) if node in alive else {}
-        except OttlaError:
+        except OttlaError as error:
+            if not is_unknown_request(error):  # such a release cannot move replicas between directories
+                errors[node] = error
             return {}
 
     numbers = sorted(set(nodes))
-    return dict(zip(numbers, await asyncio.gather(*map(ask, numbers)), strict=True))
+    return dict(zip(numbers, await asyncio.gather(*map(ask, numbers)), strict=True)), errors

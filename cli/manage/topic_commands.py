@@ -129,7 +129,9 @@ def _trim(
     plan = plan_trim(servers, name, to, partitions or [])
     if not plan.records:
         talk(f"{name} has no records before that place. Nothing to delete.")
-    elif not dry_run:
+    elif dry_run:
+        trim(servers, plan, dry_run=True)
+    else:
         confirm(f"Delete {counted(plan.records, 'record')} of {name} for good?", yes)
         trim(servers, plan)
     plan.show(output)

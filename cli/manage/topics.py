@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
+from ..incomplete import check_partitions
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk
 from ..sdk import with_client
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row, without_units
@@ -69,6 +70,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     document = describe(topic, configs)
     if output is not Output.table:
         show_document(document, output)
+        _check_offsets(topic)
         return
     shown = [entry for entry in configs if entry.source != "default" or entry.name in ALWAYS_SHOWN]
     settings = ", ".join(f"{entry.name}={entry.value}" for entry in shown)
@@ -84,6 +86,11 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     if everything:
         print()
         show_table([config_row(entry) for entry in configs], (*CONFIG_COLUMNS, "about"), ("about",))
+    _check_offsets(topic)
+
+
+def _check_offsets(topic: "TopicDescription") -> None:
+    check_partitions(topic.name, [each.state.partition for each in topic.partitions if each.problem], "offsets")
 
 
 def describe(topic: "TopicDescription", configs: "Sequence[ConfigEntry]") -> dict[str, Any]:

@@ -83,9 +83,6 @@ def _abort(
 
         abort_hanging(servers, name, producer, dry_run=dry_run, yes=yes, output=output)
         return
-    from .transactions import abort, show
+    from .transactions import abort
 
-    if dry_run:
-        show(servers, name, output)
-    else:
-        abort(servers, name, yes=yes)
+    abort(servers, name, dry_run=dry_run, yes=yes, output=output)

@@ -1,35 +1,45 @@
 """`ottla txn`: shows transactional ids, their producers and their transactions."""
 
 import time
+from typing import TYPE_CHECKING
 
 from ottla.client.administration.transaction_documents import transaction_document, transaction_row
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import OPEN_STATES
 
+from ..incomplete import check_complete, leaderless_partitions
 from ..options import confirm
 from ..output import Output, plain, show_document, show_rows, show_table, talk
 from ..problems import NotFound
-from ..sdk import with_client
-from .incomplete import check_complete
+from ..sdk import require_permission, with_client
+
+if TYPE_CHECKING:
+    from ottla.client.administration.transactions import TransactionList
+    from ottla.client.client import Client
 
 COLUMNS = ("id", "state", "producer", "epoch", "open_s", "timeout_s", "partitions")
 
 
 def list_all(servers: str, is_open: bool, output: Output) -> None:
     """Print a row for each transactional id. If a node did not answer, OttlaError is raised last."""
-    found = with_client(servers, lambda client: client.admin.list_transactions())
+    found, leaderless = with_client(servers, _list)
     rows = [transaction_row(each, _now_ms()) for each in found.transactions if not is_open or each.state in OPEN_STATES]
     show_rows(rows, COLUMNS, output, ("timeout_s", "producer", "epoch"))
-    check_complete(found.unanswered)
+    check_complete(found.unanswered, leaderless=leaderless)
+
+
+async def _list(client: "Client") -> "tuple[TransactionList, list[str]]":
+    return await client.admin.list_transactions(), await leaderless_partitions(client, "__transaction_state")
 
 
 def show(servers: str, name: str, output: Output) -> None:
     """Print one transactional id. Raises NotFound."""
-    found = with_client(servers, lambda client: client.admin.list_transactions())
+    found, leaderless = with_client(servers, _list)
     described = next((each for each in found.transactions if each.transactional_id == name), None)
     if described is None:
-        check_complete(found.unanswered)
+        with_client(servers, lambda client: require_permission(client, "describe", "transactional-id", name))
+        check_complete(found.unanswered, leaderless=leaderless)
         raise NotFound(f"there is no transactional id {name!r}", hint="List all: ottla txn ls")
     document = transaction_document(described, _now_ms())
     if output is not Output.table:
@@ -42,16 +52,20 @@ def show(servers: str, name: str, output: Output) -> None:
         show_table(document["partitions"], ("topic", "partition"))
 
 
-def abort(servers: str, name: str, *, yes: bool) -> None:
-    """Abort an open transaction. Raises NotFound, or OttlaError if it is not open."""
-    confirm(f"Abort the transaction of {name}, and stop its producer?", yes)
+def abort(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:
+    """Abort an open transaction, or with ``dry_run`` only show it. Raises NotFound, or OttlaError if it is not open."""
+    if not dry_run:
+        confirm(f"Abort the transaction of {name}, and stop its producer?", yes)
     try:
-        with_client(servers, lambda client: client.admin.abort_transaction(name))
+        with_client(servers, lambda client: client.admin.abort_transaction(name, validate_only=dry_run))
     except OttlaError as error:
         if error.code == ErrorCode.TRANSACTIONAL_ID_NOT_FOUND.stable_code:
             raise NotFound(f"there is no transactional id {name!r}", hint="List all: ottla txn ls") from error
         raise
-    talk(f"Aborted the transaction of {name}.")
+    if dry_run:
+        show(servers, name, output)
+    else:
+        talk(f"Aborted the transaction of {name}.")
 
 
 def _now_ms() -> int:

@@ -285,7 +285,7 @@ async def _left(consumer: "Consumer", ends: dict[int, int], limit: int | None) -
 class _Printer:
     """Collects the printed records and writes them together, since a write for each would be slow.
 
-    ``full`` is set when the limit is reached, or when the reader of standard output has ended.
+    ``full`` is set when the limit is reached, or when standard output cannot be written.
     """
 
     def __init__(self, show: "Callable[[ConsumerRecord], bytes]", limit: int | None, bar: Bar) -> None:
@@ -295,6 +295,7 @@ class _Printer:
         self._left = limit
         self._parts: list[bytes] = []
         self._size = 0
+        self._failure: OSError | None = None  # of a write in the background
 
     def print(self, record: "ConsumerRecord") -> bool:
         """Add a record to the output. Returns False if the limit was reached before it."""
@@ -313,7 +314,9 @@ class _Printer:
         return True
 
     def flush(self) -> None:
-        """Write the collected records. Raises BrokenPipeError if the reader of standard output has ended."""
+        """Write the collected records. Raises OSError, such as BrokenPipeError if the output's reader has ended."""
+        if self._failure is not None:
+            raise self._failure
         parts, self._parts, self._size = self._parts, [], 0
         if parts:
             sys.stdout.buffer.write(b"".join(parts))
@@ -325,6 +328,7 @@ class _Printer:
             await asyncio.sleep(FLUSH_S)
             try:
                 self.flush()
-            except BrokenPipeError:
+            except OSError as error:
+                self._failure = error
                 self.full.set()
                 return

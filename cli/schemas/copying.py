@@ -11,7 +11,7 @@ from ottla.protocol.schemas import context_of, in_context
 
 from ..output import talk
 from ..problems import UsageProblem
-from ..sdk import with_client
+from ..sdk import validating, with_client
 from . import other_registry
 from .other_registry import Registry
 
@@ -48,6 +48,8 @@ async def _take_over(cluster: Cluster, theirs: Registry, *, dry_run: bool) -> st
     ]
     count = f"{len(missing)} of {len(versions)} versions"
     if dry_run:
+        with validating():
+            await _validate(cluster, theirs, missing, outdated)
         return f"Would copy {count}, and delete {len(outdated)} softly as they are there."
     mode = (await ask_registry(cluster, "GET", "mode"))["mode"]
     was_interrupted = mode == "IMPORT"
@@ -61,6 +63,28 @@ async def _take_over(cluster: Cluster, theirs: Registry, *, dry_run: bool) -> st
     for subject, settings in theirs.settings.items():
         await _set(cluster, subject, settings)
     return f"Copied {count}. The others were here already.{REPAIRED if was_interrupted else ''}"
+
+
+async def _validate(cluster: Cluster, theirs: Registry, missing: list[dict[str, Any]], outdated: list[Place]) -> None:
+    """Raise the error with which the registry would refuse the copy.
+
+    A schema that refers to another missing one cannot be checked before that is copied.
+    """
+    if missing or outdated:
+        body = {"mode": "IMPORT"}
+        await ask_registry(cluster, "PUT", "mode", query={"force": "true"}, body=body, validate_only=True)
+    absent = {(version["subject"], version["version"]) for version in missing}
+    for version in missing:
+        if absent.isdisjoint(_references(version)):
+            path = ("subjects", version["subject"], "versions")
+            await ask_registry(cluster, "POST", *path, body=version, validate_only=True)
+    for subject, settings in theirs.settings.items():
+        await _set(cluster, subject, settings, validate_only=True)
+
+
+def _references(version: dict[str, Any]) -> list[Place]:
+    context = context_of(version["subject"])
+    return [(in_context(context, each["subject"]), each["version"]) for each in version.get("references") or ()]
 
 
 async def _ours(cluster: Cluster) -> dict[Place, tuple[int, bool]]:
@@ -81,8 +105,7 @@ def _in_order(versions: dict[Place, dict[str, Any]]) -> Iterator[tuple[Place, di
     opened: set[Place] = set()
     while pending:
         place = pending[-1]
-        context, references = context_of(place[0]), versions[place].get("references") or ()
-        needed = [(in_context(context, each["subject"]), each["version"]) for each in references]
+        needed = _references(versions[place])
         left = [each for each in needed if each in versions and each not in done and each not in opened]
         opened.add(place)
         if left:
@@ -111,7 +134,7 @@ async def _set_mode(cluster: Cluster, mode: str) -> None:
     await ask_registry(cluster, "PUT", "mode", query={"force": "true"}, body={"mode": mode})
 
 
-async def _set(cluster: Cluster, subject: str, settings: dict[str, Any]) -> None:
+async def _set(cluster: Cluster, subject: str, settings: dict[str, Any], *, validate_only: bool = False) -> None:
     """Give a subject the settings that it has in the other registry, unless it has them."""
     path = ("config", *filter(None, (subject,)))
     try:
@@ -122,4 +145,4 @@ async def _set(cluster: Cluster, subject: str, settings: dict[str, Any]) -> None
         ours = {}
     if settings and settings != ours:
         new = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in settings.items()}
-        await ask_registry(cluster, "PUT", *path, body=new)
+        await ask_registry(cluster, "PUT", *path, body=new, validate_only=validate_only)

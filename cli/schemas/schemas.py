@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from difflib import unified_diff
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -9,14 +10,14 @@ from typing import Any
 
 import typer
 
-from ottla.client.administration.schemas import SchemaRefused, ask_registry
+from ottla.client.administration.schemas import SchemaIncompatible, SchemaRefused, ask_registry
 from ottla.client.client import Client
 from ottla.schemas.jobs import Known
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows, talk
 from ..problems import NotFound, UsageProblem
-from ..sdk import with_client
+from ..sdk import validating, with_client
 from . import schema_files
 from .as_python import as_python
 
@@ -93,6 +94,11 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
         schema_files.check(file, schema)
     body = _body(schema, references)
     if dry_run:
+        # The comparison below prints what the schema breaks, line by line.
+        with suppress(SchemaIncompatible), validating():
+            _ask(servers, "POST", "subjects", subject, "versions", body=body, validate_only=True)
+            talk(f"{file} fits {subject}.")
+            return
         _compare(servers, subject, file, body)
         return
     found = _ask(servers, "POST", "subjects", subject, "versions", body=body)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.client.errors import ConnectFailed, OttlaError
 
 from ..output import Output, show_rows, talk
-from ..sdk import with_client
+from ..sdk import describe_cluster, with_client
 
 if TYPE_CHECKING:
     from ottla.broker.tls.authority import Authority
@@ -119,7 +119,7 @@ def _authority(secret_file: Path) -> "Authority":
 
 def show_certificates(servers: str, output: Output) -> None:
     """Print a row for the certificate of each node. Raises OttlaError."""
-    nodes = with_client(servers, lambda client: client.admin.describe_cluster()).nodes
+    nodes = with_client(servers, describe_cluster).nodes
     rows = [
         _row(node.endpoint.broker_id, None if node.details is None else node.details.tls, node.problem)
         for node in nodes

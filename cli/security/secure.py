@@ -10,8 +10,9 @@ from ottla.client.administration.remedies import by_client, refused_row
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
+from ..incomplete import check_complete, incomplete, some_of
 from ..output import Output, counted, show_rows, talk
-from ..sdk import with_client
+from ..sdk import describe_cluster, require_permission, with_client
 from .users import new_password, tell_change
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
     async def work(client: "Client") -> list[tuple[int, str]]:
         if not force:
             await modes.check_nobody_is_refused(client.admin)
-        nodes = (await client.admin.describe_cluster()).nodes
+        nodes = (await describe_cluster(client)).nodes
         if not force and not plain_text:
             modes.check_nobody_is_cut_off(node.details for node in nodes)
         await modes.set_mode(client.admin, "on", plain_text=plain_text)
@@ -84,14 +85,16 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
 
 def forget(servers: str, secret_file: Path | None) -> None:
     """Begin the list of clients that would be refused anew. Raises OttlaError."""
-    found = with_client(servers, lambda client: client.admin.list_refusals(forget=True), secret_file=secret_file)
-    _warn_of_silent_nodes(found)
+
+    async def work(client: "Client") -> "RefusalList":
+        await require_permission(client, "alter", "cluster")
+        return await client.admin.list_refusals(forget=True)
+
+    found = with_client(servers, work, secret_file=secret_file)
+    if found.unanswered:
+        silent = some_of([f"n{node}" for node in sorted(found.unanswered)])
+        raise incomplete(f"the list was not emptied on {silent}, which did not answer.")
     talk("The list is empty. It fills again with the next requests of clients that would be refused.")
-
-
-def _warn_of_silent_nodes(found: "RefusalList") -> None:
-    for node, problem in sorted(found.unanswered.items()):
-        talk(f"n{node} did not answer: {problem}")
 
 
 def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
@@ -105,7 +108,7 @@ def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
             "super_users": [user.name for user in users if user.is_super],
             "users": len(users),
             "tokens": len(tokens),
-            "without_tls": modes.plain_clients(node.details for node in (await client.admin.describe_cluster()).nodes),
+            "without_tls": modes.plain_clients(node.details for node in (await describe_cluster(client)).nodes),
         }
         return status, await client.admin.list_refusals() if mode == "trial" else None
 
@@ -118,13 +121,10 @@ def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
         if rows:
             print()
             show_rows(rows, CLIENT_COLUMNS, output)
-    if found is not None:
-        _warn_of_silent_nodes(found)
-        if found.left_out:
-            talk(
-                f"{counted(found.left_out, 'more request')} would be refused. To see these clients: ottla secure forget"
-            )
+    if found is not None and found.left_out:
+        talk(f"{counted(found.left_out, 'more request')} would be refused. To see these clients: ottla secure forget")
     if rows:
         talk("Mode on would refuse these clients. They leave the list when they log in and have the permissions.")
     else:
         talk(MEANINGS[status["mode"]])
+    check_complete({} if found is None else found.unanswered, "clients")

@@ -11,12 +11,14 @@ from ottla.streams.roster.entries import STANDBY
 from ottla.streams.roster.overview import Application, application, applications
 
 from ..cluster.status import CLEAR, REDRAW_S
+from ..incomplete import check_complete, leaderless_partitions
 from ..output import Output, counted, show_document, show_rows, show_table, visible
 from ..problems import NotFound
 from ..sdk import with_client
 
 if TYPE_CHECKING:
     from ottla.client import Client
+    from ottla.client.administration.group_descriptions import GroupList
 
 LIST_COLUMNS = ("application", "workers", "tasks", "lag")
 TASK_COLUMNS = ("worker", "host", "topic", "partition", "state", "lag")
@@ -24,8 +26,15 @@ SPARE_COLUMNS = ("host",)
 
 
 def list_all(servers: str, output: Output) -> None:
-    """Print a row for each application."""
-    show_rows([_row(found) for found in with_client(servers, applications)], LIST_COLUMNS, output)
+    """Print a row for each application. If some may be missing, OttlaError is raised last."""
+
+    async def find(client: "Client") -> "tuple[list[Application], GroupList, list[str]]":
+        found = await applications(client)
+        return found, await client.admin.list_groups(), await leaderless_partitions(client, "__consumer_offsets")
+
+    found, groups, leaderless = with_client(servers, find)
+    show_rows([*map(_row, found)], LIST_COLUMNS, output)
+    check_complete(groups.unanswered, "applications", leaderless)
 
 
 def _row(found: Application) -> dict[str, Any]:

@@ -165,10 +165,11 @@ class ClusterLedger:
             yield _Outputs(self._name, transaction, self)
 
 
-async def create_compacted(client: Client, topic: str, partitions: int) -> None:
+async def create_compacted(client: Client, topic: str, partitions: int, *, validate_only: bool = False) -> None:
     """Create a compacted topic, unless it exists. Raises ConfigError if it has another cleanup policy."""
     try:
-        await client.admin.create_topic(topic, partitions=partitions, config={"cleanup.policy": "compact"})
+        create = client.admin.validate_topic if validate_only else client.admin.create_topic
+        await create(topic, partitions=partitions, config={"cleanup.policy": "compact"})
     except TopicExists:
         policy = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}.get("cleanup.policy")
         if policy != "compact":

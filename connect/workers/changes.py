@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from ottla.client import Client, Fenced, TransactionAborted, connect
+from ottla.client.administration.permissions import check_permission
 
 from .configs import Configs, Records
 from .groups import Group
@@ -32,6 +33,16 @@ async def change(servers: str, group: Group, decide: Decide) -> int:
     return await change_through(lambda: connect(servers), group, decide)
 
 
+async def check_may_change(client: Client, group: Group) -> None:
+    """Raise NotAuthorized if the client lacks a permission that ``change`` needs."""
+    await check_permission(client.cluster, "write", "transactional-id", _transactional_id(group))
+    await check_permission(client.cluster, "write", "topic", group.configs)
+
+
+def _transactional_id(group: Group) -> str:
+    return f"connect-cluster-{group.name}"
+
+
 async def change_through(new_client: Callable[[], Client], group: Group, decide: Decide) -> int:
     """Do what ``change`` does. ``new_client`` makes a client for each attempt.
 
@@ -41,7 +52,7 @@ async def change_through(new_client: Callable[[], Client], group: Group, decide:
     for _ in range(TRIES):
         try:
             async with new_client() as client:
-                async with client.transaction(f"connect-cluster-{group.name}", timeout_s=PATIENCE_S) as transaction:
+                async with client.transaction(_transactional_id(group), timeout_s=PATIENCE_S) as transaction:
                     records = decide(await read_configs(client, group))
                     sent = [
                         transaction.send_nowait(group.configs, encoded(value), key=key.encode())

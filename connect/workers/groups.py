@@ -37,7 +37,7 @@ def group_of(text: str = DEFAULT_GROUP) -> Group:
     return Group(name, configs, offsets, status, f"{name}-work")
 
 
-async def create_topics(client: Client, group: Group) -> None:
+async def create_topics(client: Client, group: Group, *, validate_only: bool = False) -> None:
     """Create the topics that are missing. Raises ConfigError if one of them would lose records."""
     for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
-        await create_compacted(client, name, partitions)
+        await create_compacted(client, name, partitions, validate_only=validate_only)

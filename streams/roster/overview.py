@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from ottla.client import Client, OttlaError
 from ottla.client.administration.group_descriptions import GroupDescription
+from ottla.client.administration.permissions import check_permission
 
 from .entries import SUFFIX, WorkerEntry
 from .reading import read_roster
@@ -27,6 +28,7 @@ async def applications(client: Client) -> list[Application]:
 async def application(client: Client, name: str) -> Application:
     """Return one application. Raises OTTLA-NOT-FOUND, and other OttlaErrors."""
     if name + SUFFIX not in {topic.name for topic in await client.admin.list_topics()}:
+        await check_permission(client.cluster, "describe", "topic", name + SUFFIX)  # or it may exist
         raise OttlaError(f"no application {name} has run here.", code="OTTLA-NOT-FOUND")
     return await _application(client, name)
 

@@ -4,6 +4,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.client.administration.permissions import check_permission
 
 from ..app import App
 from ..graph import PASSAGE, Graph
@@ -26,6 +27,8 @@ async def plan(client: Client, app: App) -> list[Change]:
     """Compare an application with its last release, as its workers have described it. Raises OttlaError."""
     graph = app.graph
     present = {topic.name for topic in await client.admin.list_topics(current=True)}
+    for topic in sorted({*graph.topics, *graph.changelogs} - present):
+        await check_permission(client.cluster, "describe", "topic", topic)  # or it may exist
     roster = await read_whole(client, app.name)
     changes = await _strangers(client, graph, roster) + _topics(graph, roster.program, present)
     known = roster.stores

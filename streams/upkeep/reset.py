@@ -1,5 +1,7 @@
 """Lets an application begin anew: its stores are emptied, and its inputs are read again."""
 
+from contextlib import suppress
+
 from ottla.client import Client, TopicNotFound
 
 from ..app import App
@@ -16,7 +18,11 @@ async def reset(client: Client, app: App, to: str, *, validate_only: bool = Fals
     inputs = [topic for topic in graph.topics if topic not in graph.passages]
     await client.admin.set_offsets(app.name, to, topics=inputs, validate_only=True)
     present = {topic.name for topic in await client.admin.list_topics(current=True)}
-    own = [topic for topic in (*graph.passages, *graph.changelogs, app.name + SUFFIX) if topic in present]
+    names = (*graph.passages, *graph.changelogs, app.name + SUFFIX)
+    own = [topic for topic in names if topic in present]
+    for topic in names:  # also those that the list hides, and before the first one is deleted
+        with suppress(TopicNotFound):
+            await client.admin.delete_topic(topic, validate_only=True)
     if validate_only:
         return own
     for topic in own:

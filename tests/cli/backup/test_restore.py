@@ -312,3 +312,24 @@ def test_old_nodes_and_clients_are_refused(backup: tuple[Path, LocalCluster], sh
                 return answer.logs[0].error
 
         assert asyncio.run(ask()) is ErrorCode.UNKNOWN_TOPIC_ID
+
+
+def test_a_restore_says_what_differs_in_the_new_cluster(shell: Shell, tmp_path: Path) -> None:
+    """It has fewer machines than replicas although it has two nodes, and it is open."""
+    secret = tmp_path / "cluster.key"
+    secret.write_text("0123456789abcdef0123456789abcdef")
+    secret.chmod(0o600)
+    with cluster(3, secret_file=str(secret)) as old, sync.connect(old) as client:
+        client.admin.create_topic("orders", partitions=1)
+        client.admin.add_user("admin", "a-long-password", is_super=True)
+        client.admin.grant("billing", "consume", "orders")
+        client.admin.set_security_mode("on")
+        assert shell(old, "backup create DIR --secret-file KEY", DIR=tmp_path / "copies", KEY=secret)[0] == 0
+    with cluster(2, machine="one") as new, sync.connect(new) as client:
+        client.admin.add_user("admin", "another-password")
+        code, _, err = shell(new, "backup restore DIR -y", DIR=tmp_path / "copies")
+        assert code == 0, err
+        assert "The replication factor of orders is now 1" in err
+        assert "this cluster is open" in err
+        assert "Not restored, and left as it is" in err
+        assert "The cluster is open" in shell(new, "doctor")[1]

@@ -10,8 +10,8 @@ from tests.schemas.test_registry import add, ask, schema
 
 
 def test_schemas_keep_their_ids(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    def backup(servers: LocalCluster, *words: str) -> str:
-        assert run(["backup", words[0], str(tmp_path / "b"), *words[1:], "--servers", ",".join(servers)]) == 0
+    def backup(servers: LocalCluster, *words: str, code: int = 0) -> str:
+        assert run(["backup", words[0], str(tmp_path / "b"), *words[1:], "--servers", ",".join(servers)]) == code
         return "".join(capfd.readouterr())
 
     with cluster() as old:
@@ -25,4 +25,4 @@ def test_schemas_keep_their_ids(tmp_path: Path, capfd: pytest.CaptureFixture[str
         assert add(new, "orders-value", schema(doc="new"))["id"] == 4
     with cluster() as other:
         add(other, "a", schema())
-        assert "because this cluster has schemas of its own" in backup(other, "restore")
+        assert "because this cluster has schemas of its own" in backup(other, "restore", code=1)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ottla.cli.main import run
 from ottla.cli.manage import nodes
 from ottla.cli.sdk import run_async
+from ottla.client.administration.reassignment import Changed
 from ottla.protocol.records import TopicMetadata
 
 from ..cluster.test_doctor import at_level_2, node, topic
@@ -28,8 +29,15 @@ def serve(monkeypatch: pytest.MonkeyPatch, known: TopicMetadata) -> list[str]:
     async def list_topics(current: bool) -> Any:
         return (known,)
 
-    async def drain_node(number: int) -> None:
-        steps.append("drain")
+    async def drain_node(number: int, *, validate_only: bool = False) -> None:
+        steps.append("validate" if validate_only else "drain")
+
+    async def move_partitions(moves: Any, *, validate_only: bool) -> Changed:
+        assert validate_only
+        return Changed(len(moves), ())
+
+    async def require_permission(client: Any, operation: str, resource: str) -> None:
+        assert (operation, resource) == ("describe", "topic")
 
     async def retire_node(number: int) -> None:
         steps.append("retire")
@@ -38,10 +46,11 @@ def serve(monkeypatch: pytest.MonkeyPatch, known: TopicMetadata) -> list[str]:
         steps.append(f"wait for {[*moves]}")
 
     admin = SimpleNamespace(
-        **{call.__name__: call for call in (describe_cluster, list_topics, drain_node, retire_node)}
+        **{call.__name__: call for call in (describe_cluster, list_topics, drain_node, move_partitions, retire_node)}
     )
     monkeypatch.setattr(nodes, "with_client", lambda servers, work: run_async(work(SimpleNamespace(admin=admin))))
     monkeypatch.setattr(nodes, "until_moved", until_moved)
+    monkeypatch.setattr(nodes, "require_permission", require_permission)
     return steps
 
 

@@ -16,7 +16,7 @@ def test_a_machine_is_drained_by_its_name(capfd: pytest.CaptureFixture[str]) -> 
         assert said("node", "ls").split()[:2] == ["NODE", "MACHINE"]
         assert "MACHINE" in said("top", "-n", "1")
         said("topic", "create", "t", "-p", "2")
-        assert "Would drain db1: 2 partitions" in said("node", "drain", "db1", "--dry-run")
+        assert "Would drain db1: 0 partitions" in said("node", "drain", "db1", "--dry-run")  # it has all replicas
         assert "db1 is drained. To end this: ottla node undrain db1" in said("node", "drain", "db1")
         assert said("node", "ls").count("drained") == 2
         assert "db1 may lead again" in said("node", "undrain", "db1")

@@ -1,0 +1,81 @@
+"""Commands that see only a part of the cluster, or do only a part of their work, end with 1."""
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+
+from ottla.cli.main import run
+from ottla.cli.manage import partitions
+from ottla.client import OttlaError, admin, connect
+from ottla.client.administration import group_views
+from ottla.client.testing import LocalCluster, cluster
+from tests.client.time_limit import limited
+
+
+@limited
+async def prepare(servers: LocalCluster) -> None:
+    """Put the only replica of ``orders`` and of the transactions' state on node 3, and kill that."""
+    async with connect(servers) as client:
+        await client.admin.create_topic("orders", partitions=1, replication=1)
+        await client.admin.create_topic("bills", partitions=1, replication=2)
+        async with client.transaction("writer") as transaction:
+            await transaction.send("orders", b"tea")
+        await client.admin.set_offsets("billing", "earliest", topics="orders")
+        moves = {("orders", 0): [3], ("__transaction_state", 0): [3], ("bills", 0): [1, 2]}
+        partitions.report(await client.admin.move_partitions(moves))
+        await partitions.until_moved(client, moves)
+        await asyncio.to_thread(servers.kill, 3)
+        while any(3 in state.isr for topic in await client.admin.list_topics() for state in topic.partitions):
+            await asyncio.sleep(0.05)
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[LocalCluster]:
+    transactions = {"transaction_state_log_num_partitions": 1, "transaction_state_log_replication_factor": 1}
+    with cluster(3, offsets_topic_num_partitions=1, **transactions) as running:
+        asyncio.run(prepare(running))
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("words", "missing"),
+    [
+        ("topic show orders", "orders-0"),
+        ("topic show orders -o json", "orders-0"),
+        ("group show billing", "orders-0"),
+        ("txn ls", "__transaction_state-0"),
+        ("txn ls --hanging", "orders-0"),
+        ("txn show writer", "__transaction_state-0"),
+        ("topic show bills", None),
+        ("group ls", None),
+        ("partition ls", None),
+        ("status", None),
+    ],
+)
+def test_what_a_leaderless_partition_has_is_named_as_missing(
+    servers: LocalCluster,
+    words: str,
+    missing: str | None,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    if missing:
+        monkeypatch.setattr(admin, "OFFSETS_TIMEOUT_S", 0.2)
+        monkeypatch.setattr(group_views, "ENDS_TIMEOUT_S", 0.2)
+    code = run([*words.split(), "--servers", ",".join(servers.servers[:2])])
+    last = capsys.readouterr().err.strip().rpartition("\n")[2]
+    assert code == bool(missing), last
+    if missing:
+        assert last.startswith("OTTLA-INCOMPLETE")
+        assert missing in last
+
+
+@limited
+async def test_a_move_that_is_cancelled_is_not_done(servers: LocalCluster) -> None:
+    async with connect(servers.servers[:2]) as client:
+        moves = {("bills", 0): [1, 2, 3]}
+        assert (await client.admin.move_partitions(moves)).changed == 1
+        assert (await client.admin.move_partitions({("bills", 0): None})).changed == 1
+        with pytest.raises(OttlaError, match="the move of bills-0 did not complete"):
+            await partitions.until_moved(client, moves)
