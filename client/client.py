@@ -34,7 +34,7 @@ from .group.consumer_membership import ConsumerMembership
 from .group.membership import Membership, Reader as PartitionReader
 from .group.options import GroupOptions
 from .group_consumer import GroupConsumer
-from .metrics import ClientMetrics
+from .metrics import ClientMetrics, Latencies
 from .pattern_consumer import PatternConsumer
 from .produce.encoding import Encoding, OnSend
 from .produce.options import ProducerOptions
@@ -99,6 +99,7 @@ class Client:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.admin = Admin(cluster)
+        self._commit_latencies_s = Latencies()  # of transactions
         self._producers: weakref.WeakSet[Producer[Any, Any]] = weakref.WeakSet()
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
@@ -168,7 +169,14 @@ class Client:
         check_transactional_id(transactional_id)
         known = self._transactional_ids.get(transactional_id)
         made: Transaction[K, V] = Transaction(
-            self.cluster, known, ProducerOptions(**options), encoding, timeout_s, self._producers.add, consumer
+            self.cluster,
+            known,
+            ProducerOptions(**options),
+            encoding,
+            timeout_s,
+            self._producers.add,
+            consumer,
+            self._commit_latencies_s.append,
         )
         return made
 
@@ -325,6 +333,8 @@ class Client:
         return ClientMetrics(
             producers=tuple(producer.metrics() for producer in self._producers if not producer.closed),
             consumers=tuple(consumer.metrics() for consumer in self._consumers if not consumer.closed),
+            transaction_commit_latency_ms_p50=self._commit_latencies_s.percentile_ms(50),
+            transaction_commit_latency_ms_p99=self._commit_latencies_s.percentile_ms(99),
         )
 
     async def close(self) -> None:

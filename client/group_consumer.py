@@ -450,5 +450,7 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
             lag=sum(lag or 0 for lag in self.lag().values()),
             commits=self._commits.count,
+            commit_latency_ms_p50=self._commits.latencies_s.percentile_ms(50),
+            commit_latency_ms_p99=self._commits.latencies_s.percentile_ms(99),
             seconds=self._cluster.clock.monotonic() - self._started_s,
         )

@@ -5,7 +5,7 @@ from collections import deque
 import msgspec
 
 SAMPLES_MAX = 1_000
-"""The number of newest batches whose latencies are kept."""
+"""The number of newest batches or commits whose latencies are kept."""
 
 
 class ProducerMetrics(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,6 +32,9 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
     ``lag`` is the sum over all partitions, from high watermarks that are a few seconds old at most. ``records_read``
     includes skipped records. ``buffered_bytes`` counts prefetched records. ``commits`` is 0 without a group.
     ``unreadable_records`` counts those of the batches that ``skip_unreadable`` has skipped.
+
+    ``commit_latency_ms_*`` are percentiles over the newest successful commits, automatic ones too, or None before the
+    first one. They include retries, and in a transaction the time until that is committed.
     """
 
     group: str | None
@@ -43,13 +46,33 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
     commits: int
     seconds: float
     unreadable_records: int = 0
+    commit_latency_ms_p50: float | None = None
+    commit_latency_ms_p99: float | None = None
 
 
 class ClientMetrics(msgspec.Struct, frozen=True, kw_only=True):
-    """The metrics of a client's open producers and consumers."""
+    """The metrics of a client's open producers and consumers.
+
+    ``transaction_commit_latency_ms_*`` are percentiles over the client's newest committed transactions, from the end
+    of the block to the coordinator's response, or None before the first one. Empty transactions do not count.
+    """
 
     producers: tuple[ProducerMetrics, ...]
     consumers: tuple[ConsumerMetrics, ...]
+    transaction_commit_latency_ms_p50: float | None = None
+    transaction_commit_latency_ms_p99: float | None = None
+
+
+class Latencies(deque[float]):
+    """The newest durations, in seconds."""
+
+    def __init__(self) -> None:
+        super().__init__(maxlen=SAMPLES_MAX)
+
+    def percentile_ms(self, percent: int) -> float | None:
+        """Return a percentile in milliseconds, or None if there are no durations."""
+        ordered = sorted(self)
+        return round(ordered[min(len(ordered) - 1, len(ordered) * percent // 100)] * 1000, 3) if ordered else None
 
 
 class Tally:
@@ -62,7 +85,7 @@ class Tally:
         self.acknowledged = 0
         self.failed = 0
         self.batches = 0
-        self._latencies_s: deque[float] = deque(maxlen=SAMPLES_MAX)
+        self._latencies_s = Latencies()
 
     def stored(self, records: int, latency_s: float) -> None:
         """Count an acknowledged batch."""
@@ -72,7 +95,6 @@ class Tally:
 
     def snapshot(self, now_s: float, buffered_bytes: int) -> ProducerMetrics:
         """Return the current metrics."""
-        ordered = sorted(self._latencies_s)
         return ProducerMetrics(
             records_sent=self.sent,
             records_acknowledged=self.acknowledged,
@@ -80,13 +102,7 @@ class Tally:
             batches_acknowledged=self.batches,
             bytes_sent=self.sent_bytes,
             buffered_bytes=buffered_bytes,
-            latency_ms_p50=_percentile_ms(ordered, 50),
-            latency_ms_p99=_percentile_ms(ordered, 99),
+            latency_ms_p50=self._latencies_s.percentile_ms(50),
+            latency_ms_p99=self._latencies_s.percentile_ms(99),
             seconds=now_s - self.started_s,
         )
-
-
-def _percentile_ms(ordered: list[float], percent: int) -> float | None:
-    if not ordered:
-        return None
-    return round(ordered[min(len(ordered) - 1, len(ordered) * percent // 100)] * 1000, 3)

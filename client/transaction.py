@@ -50,6 +50,7 @@ class Transaction(SendsColumns[K, V]):
         timeout_s: float,
         on_producer: Callable[[Producer[K, V]], None],
         consumer: GroupConsumer[Any, Any] | None = None,
+        on_commit: Callable[[float], None] | None = None,
     ) -> None:
         options.check()
         if not options.is_idempotent:
@@ -65,6 +66,7 @@ class Transaction(SendsColumns[K, V]):
         self._encoding = encoding
         self._timeout_ms = max(1, int(timeout_s * 1000))
         self._on_producer = on_producer  # for the client's metrics
+        self._on_commit = on_commit  # the same; it gets the seconds of each commit
         self._consumer = consumer
         self._consumed: Consumed | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -108,17 +110,18 @@ class Transaction(SendsColumns[K, V]):
             if error is not None:
                 await self._abort(opened, error)
                 return
+            began_s = self._cluster.clock.monotonic()
             try:
                 await self._deliver(opened, producer)
             except BaseException as failure:
                 await self._abort(opened, failure)
                 raise
-            await self._commit()
+            await self._commit(began_s)
         finally:
             self._open = self._producer = None
             self._id.is_busy = False
 
-    async def _commit(self) -> None:
+    async def _commit(self, began_s: float) -> None:
         consumed = self._consumed
         try:
             if self._is_empty:
@@ -133,8 +136,11 @@ class Transaction(SendsColumns[K, V]):
             if consumed is not None:
                 consumed.lose_track(unknown)
             raise
+        latency_s = self._cluster.clock.monotonic() - began_s
+        if self._on_commit is not None and not self._is_empty:
+            self._on_commit(latency_s)
         if consumed is not None:
-            consumed.keep()
+            consumed.keep(latency_s)
 
     async def _deliver(self, opened: OpenTransaction, producer: Producer[K, V]) -> None:
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""

@@ -19,6 +19,7 @@ from ottla.protocol.groups import (
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinator
 from ..errors import OttlaError, error_for
+from ..metrics import Latencies
 
 ATTEMPT_S = 5.0
 OLD_EPOCH = frozenset({ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.REBALANCE_IN_PROGRESS})
@@ -84,6 +85,7 @@ class Commits:
         self._tenures: dict[TopicPartition, int] = {}  # rises whenever the partition is released
         self.stored: dict[TopicPartition, int] = {}
         self.count = 0
+        self.latencies_s = Latencies()  # of successful commits
 
     def let_go(self, keys: Iterable[TopicPartition]) -> None:
         """Note that the member no longer owns these partitions.
@@ -105,7 +107,8 @@ class Commits:
     async def _commit(
         self, places: Mapping[TopicPartition, Place], tenures: dict[TopicPartition, int], timeout_s: float
     ) -> None:
-        deadline_s = self._cluster.clock.monotonic() + timeout_s
+        began_s = self._cluster.clock.monotonic()
+        deadline_s = began_s + timeout_s
         async with self._turn:
             attempt = 0
             while True:
@@ -118,7 +121,9 @@ class Commits:
                 if not places:
                     return
                 try:
-                    return await self._commit_once(places)
+                    await self._commit_once(places)
+                    self.latencies_s.append(self._cluster.clock.monotonic() - began_s)
+                    return
                 except OttlaError as error:
                     pause_s = backoff_s(attempt, self._cluster.chance)
                     if not error.retriable or self._cluster.clock.monotonic() + pause_s > deadline_s:

@@ -61,14 +61,16 @@ class Consumed:
             raise CommitFailed("this consumer is currently not in the group.", hint="It is joining again.")
         return member
 
-    def keep(self) -> None:
-        """Note that the transaction was committed."""
+    def keep(self, latency_s: float) -> None:
+        """Note that the transaction was committed, which took ``latency_s``."""
         parts = self._parts
         for key, place in self._places.items():
             if (partition := parts.fetcher.partitions.get(key)) is not None:
                 parts.commits.stored[key] = place.offset
                 partition.restart_at = Offset(place.offset)
-        parts.commits.count += bool(self._places)
+        if self._places:
+            parts.commits.count += 1
+            parts.commits.latencies_s.append(latency_s)
         parts.hand.show_done()
         self._end()
 
