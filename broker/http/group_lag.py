@@ -21,16 +21,20 @@ Ask = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]
 
 
 class GroupFigures(NamedTuple):
-    """The number of a group's members, its committed offsets, and the lag of each partition as far as it is known."""
+    """The number of a group's members, its committed offsets, and the lag of each partition as far as it is known.
+
+    ``uncommitted`` has the partitions that are assigned to a member and have no commit.
+    """
 
     members: int
     committed: Mapping[Place, Offset]
     lag_of: Mapping[Place, int]
+    uncommitted: frozenset[Place] = frozenset()
 
     @property
     def lags(self) -> dict[str, int]:
         """The lag by topic. Topics with a partition whose lag is not known are missing."""
-        unknown = {place[0] for place in self.committed if place not in self.lag_of}
+        unknown = {place[0] for place in (*self.committed, *self.uncommitted) if place not in self.lag_of}
         sums: dict[str, int] = {}
         for (topic, _), lag in self.lag_of.items():
             if topic not in unknown:
@@ -41,18 +45,30 @@ class GroupFigures(NamedTuple):
 async def figures_of(groups: Sequence[GroupProgress], image: MetadataImage, ask: Ask) -> dict[str, GroupFigures]:
     """Return the figures of these groups by name.
 
-    The lag is the number of records between the committed offset and the high watermark that were not deleted. Only
-    for groups that are behind, the leader is also asked for the start of the log.
+    The lag is the number of records between the committed offset and the high watermark that were not deleted. Without
+    a commit, all records of an assigned partition count. Only for groups that are behind, the leader is also asked for
+    the start of the log.
     """
-    ends = await _look_up({place for group in groups for place in group.committed}, LATEST, image, ask)
-    behind = {
-        place for group in groups for place, offset in group.committed.items() if offset < ends.get(place, Offset(0))
-    }
+    uncommitted = [_uncommitted(group, image) for group in groups]
+    positions = [
+        {**dict.fromkeys(places, Offset(0)), **group.committed}
+        for group, places in zip(groups, uncommitted, strict=True)
+    ]
+    ends = await _look_up({place for each in positions for place in each}, LATEST, image, ask)
+    behind = {place for each in positions for place, offset in each.items() if offset < ends.get(place, Offset(0))}
     starts = await _look_up(behind, EARLIEST, image, ask)
     return {
-        group.group_id: GroupFigures(group.members, group.committed, _lags(group.committed, ends, starts))
-        for group in groups
+        group.group_id: GroupFigures(group.members, group.committed, _lags(each, ends, starts), places)
+        for group, each, places in zip(groups, positions, uncommitted, strict=True)
     }
+
+
+def _uncommitted(group: GroupProgress, image: MetadataImage) -> frozenset[Place]:
+    """Return the assigned partitions that exist and have no commit."""
+    assigned = [(image.topics.get(name), number) for name, number in group.assigned]
+    assigned += [(image.topic_by_id(topic_id), number) for topic_id, number in group.assigned_by_id]
+    existing = {(topic.name, number) for topic, number in assigned if topic and 0 <= number < len(topic.partitions)}
+    return frozenset(existing - group.committed.keys())
 
 
 def _lags(

@@ -19,6 +19,7 @@ from ..observability.kafka_names import (
     LogFigures,
     Page,
     Quorum,
+    RequestLines,
     Steps,
     add_cluster,
     add_disk,
@@ -27,6 +28,7 @@ from ..observability.kafka_names import (
     add_partitions,
     add_sums,
 )
+from ..observability.request_metrics import RequestMetrics
 from ..replication.replica_manager import ReplicaManager
 from .group_metrics import GroupMetrics
 from .sdk_doors import SdkDoors
@@ -46,11 +48,13 @@ class KafkaMetrics:
         groups: GroupMetrics,
         quorum: Callable[[], tuple[Quorum, int]],
         sdk: SdkDoors,
+        requests: RequestMetrics,
     ) -> None:
         self._manager = manager
         self._groups = groups
         self._quorum = quorum
         self._sdk = sdk
+        self._requests = RequestLines(requests)
 
     async def page(self, *, of_cluster: bool) -> AsyncIterator[bytes]:
         """Return the figures of this node, or with ``of_cluster`` of all nodes that answer, piece by piece."""
@@ -125,6 +129,7 @@ class KafkaMetrics:
         partitions = yield from add_partitions(page, image, manager.local, log_of, leads_quorum=quorum.is_leader)
         yield from add_groups(page, self._groups.offsets())
         yield from add_node(page, image, manager.local, quorum, partitions, dict(manager.traffic), sizes())
+        yield from self._requests.add(page, manager.local)
         with suppress(OSError):  # no other system has this file
             add_disk(page, manager.local, Path("/proc/self/io").read_text())
 

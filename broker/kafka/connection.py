@@ -282,14 +282,13 @@ class Connection(asyncio.BufferedProtocol):
         caller, queue = self.caller, self._queue
         header = BARE_TOKEN if caller.sasl is not None and caller.sasl.has_bare_tokens else read_header(frame)
         self.requests += 1
-        timing = Timing(self._metrics[header.key], caller, received_s, None, now_s - received_s)
+        metrics, queue_s = self._metrics[header.key], now_s - received_s
         is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
         if is_next_fetch and (parts := self._door.answer_usual_fetch(caller, header, frame)) is not None:
-            timing.subject, timing.ready_s = caller.subject, self._now_s()
-            timing.local_s = timing.ready_s - now_s
-            self._send(parts, timing)
+            ready_s = self._now_s()
+            self._send(parts, Timing(metrics, caller, received_s, caller.subject, queue_s, ready_s - now_s, ready_s))
             return
-        request = _Request(header, frame, timing)
+        request = _Request(header, frame, Timing(metrics, caller, received_s, None, queue_s))
         queue.append(request)
         self._queued_bytes += request.size
         has_room = self._door.taken(request.size)
@@ -405,11 +404,15 @@ class Connection(asyncio.BufferedProtocol):
     async def _answer(self, request: _Request) -> Parts | None:
         caller, timing = self.caller, request.timing
         if request.begun:
-            if request.answer is not None and request.is_unacknowledged:
+            if request.answer is None:
+                return None
+            if request.is_unacknowledged:
                 request.answer = asyncio.ensure_future(request.answer)
-                shielded = asyncio.shield(request.answer)  # it goes on if the client closes the connection
-                return await timing.run(shielded, is_started=True)
-            return None if request.answer is None else await timing.run(request.answer, is_started=True)
+                parts = await asyncio.shield(request.answer)  # it goes on if the client closes the connection
+            else:
+                parts = await request.answer
+            timing.ready_s = self._now_s()
+            return parts
         caller.subject = None
         parts = await timing.run(self._door.answer(caller, request.header, request.frame))
         timing.subject, timing.throttle_s, caller.subject = caller.subject, caller.pause_ms / 1000, None

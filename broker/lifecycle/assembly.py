@@ -114,6 +114,8 @@ class Parts(QuorumParts):
         self._log_level = LogLevel(self.node_id, settings.log_level, doors.set_log_level)
         self.settling = Settling(self.node_id)
         self.logs = self._open_directories(formed)
+        for directory in self.logs.managers:
+            directory.time_syncs(metrics.partition_syncs.observe)
         self.manager = self._make_manager()
         self.directory_moves = DirectoryMoves(self.manager, self.logs, doors.storage, doors.chance)
         self.scrubber = self._make_scrubber()
@@ -133,7 +135,9 @@ class Parts(QuorumParts):
         self.sdk_doors = SdkDoors(own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer)
         self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_doors)
         metrics.registry.register(self.group_metrics)
-        self.kafka_metrics = KafkaMetrics(self.manager, self.group_metrics, self._quorum_figures, self.sdk_doors)
+        self.kafka_metrics = KafkaMetrics(
+            self.manager, self.group_metrics, self._quorum_figures, self.sdk_doors, metrics.by_request
+        )
         self.api.kafka_metrics = self.kafka_metrics.answer
         self.history = self.api.history = History(
             self.manager.traffic, metrics, BehindCount(lambda: self.manager.image), self.group_metrics.lag

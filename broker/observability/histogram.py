@@ -1,8 +1,8 @@
 """A histogram of durations for hot paths. That of prometheus_client takes a lock and five calls for each value."""
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from itertools import accumulate
+from itertools import accumulate, repeat
 
 from prometheus_client.core import HistogramMetricFamily
 
@@ -22,6 +22,17 @@ class Seconds:
         """Count one duration."""
         self.buckets[bisect_left(BUCKETS_S, seconds)] += 1
         self.sum_s += seconds
+
+    def observe_all(self, durations_s: list[float]) -> None:
+        """Count many durations. This takes fewer instructions for each of them than ``observe``."""
+        self.sum_s += sum(durations_s)
+        if max(durations_s) <= BUCKETS_S[0]:
+            self.buckets[0] += len(durations_s)
+            return
+        ordered, below = sorted(durations_s), 0
+        for index, up_to in enumerate((*map(bisect_right, repeat(ordered), BUCKETS_S), len(ordered))):
+            self.buckets[index] += up_to - below
+            below = up_to
 
     @property
     def counts(self) -> list[int]:

@@ -4,19 +4,37 @@ A node tells of the partitions that it leads. Partitions without a leader are on
 that each partition is on one page. Offsets are integers, whatever their size.
 """
 
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import islice, repeat
+from operator import add, sub
 from typing import NamedTuple, Protocol
 
 from ottla.log.model import BrokerId
 from ottla.raft.metadata.image import Broker, MetadataImage, Partition, Topic
 
+from .histogram import quantile_s
+from .request_metrics import RequestMetrics
 from .topic_traffic import Traffic
 
 SERIES_MAX = 200_000
 """Further lines are left out, and counted."""
 PIECE_LINES = 100
 """So many lines are encoded in some 20 microseconds."""
+
+QUANTILES = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
+"""Those of Kafka's histograms, as the JMX exporter's common rules spell them."""
+WINDOW_S = 60.0
+"""Quantiles are those of the requests since a scrape that is at least this old."""
+_REQUESTS = "kafka_network_requestmetrics"
+_PHASE_NAMES = {
+    "queue": "requestqueuetimems",
+    "local": "localtimems",
+    "remote": "remotetimems",
+    "send": "responsesendtimems",
+    "total": "totaltimems",
+    "throttle": "throttletimems",
+}
 
 GAUGE, COUNTER = "gauge", "counter"
 FAMILIES: Mapping[str, tuple[str, str]] = {
@@ -59,6 +77,13 @@ FAMILIES: Mapping[str, tuple[str, str]] = {
     "kafka_server_raftmetrics_current_epoch": (GAUGE, "Term of the metadata quorum"),
     "kafka_server_raftmetrics_high_watermark": (GAUGE, "Metadata entries that are committed"),
     "kafka_server_raftmetrics_log_end_offset": (GAUGE, "Metadata entries that the node has applied"),
+    **{
+        f"{_REQUESTS}_{name}{suffix}": (kind, described.format(f"Phase {phase} of requests"))
+        for phase, name in _PHASE_NAMES.items()
+        for suffix, kind, described in (("", GAUGE, "{}, in milliseconds"), ("_count", COUNTER, "{}: the number"))
+    },
+    f"{_REQUESTS}_requests_total": (COUNTER, "Requests that were answered"),
+    f"{_REQUESTS}_errors_total": (COUNTER, "Errors in responses"),
     "ottla_series_dropped": (GAUGE, "Lines that were too many for this page"),
 }
 _TRAFFIC: Mapping[str, Callable[[Traffic], int]] = {
@@ -109,6 +134,10 @@ class GroupOffsets(Protocol):
     @property
     def lag_of(self) -> Mapping[tuple[str, int], int]:
         """The lag of each partition."""
+
+    @property
+    def lags(self) -> Mapping[str, int]:
+        """The lag of each topic whose partitions all have a known one."""
 
 
 class Partitions(NamedTuple):
@@ -251,9 +280,9 @@ def add_groups(page: Page, groups: Mapping[str, GroupOffsets]) -> Steps:
                 yield
                 page.add(f"kafka_consumergroup_{name}", value, consumergroup=group, topic=topic, partition=number)
                 sums[topic] = sums.get(topic, 0) + value
-            for topic in sums.keys() - {topic for topic, number in found.committed if (topic, number) not in values}:
+            for topic, total in (found.lags if name == "lag" else sums).items():
                 yield
-                page.add(f"kafka_consumergroup_{name}_sum", sums[topic], consumergroup=group, topic=topic)
+                page.add(f"kafka_consumergroup_{name}_sum", total, consumergroup=group, topic=topic)
 
 
 def add_node(
@@ -289,6 +318,52 @@ def add_node(
     page.add("kafka_server_raftmetrics_log_end_offset", quorum.applied, node=node)
     if (own := image.brokers.get(local)) is not None:
         _add_broker(page, own)
+
+
+class RequestLines:
+    """Adds the metrics of Kafka's RequestMetrics. The SDK's requests count with Kafka's of the same name."""
+
+    def __init__(self, metrics: RequestMetrics) -> None:
+        self._metrics = metrics
+        self._older: dict[tuple[str, str], list[int]] = {}  # the buckets at two earlier scrapes, by request and phase
+        self._newer: dict[tuple[str, str], list[int]] = {}
+        self._newer_s = metrics.now_s()
+
+    def add(self, page: Page, local: BrokerId) -> Steps:
+        """Add the lines of this node."""
+        self._metrics.flush()
+        buckets, errors = self._sums()
+        if (now_s := self._metrics.now_s()) - self._newer_s >= WINDOW_S:
+            self._older, self._newer, self._newer_s = self._newer, buckets, now_s
+        for (request, phase), counts in buckets.items():
+            yield
+            family, labels = f"{_REQUESTS}_{_PHASE_NAMES[phase]}", f'request="{request}",node="{local}"'
+            page.add_line(f"{family}_count", labels, sum(counts))
+            if phase == "total":
+                page.add_line(f"{_REQUESTS}_requests_total", labels, sum(counts))
+            recent = list(map(sub, counts, self._older.get((request, phase), repeat(0))))
+            for quantile in QUANTILES:
+                page.add_line(
+                    family, f'{labels},quantile="{quantile}"', round(1000 * quantile_s(recent, float(quantile)))
+                )
+        for (request, error), count in errors.items():
+            yield
+            page.add(f"{_REQUESTS}_errors_total", count, request=request, error=error, node=local)
+
+    def _sums(self) -> tuple[dict[tuple[str, str], list[int]], Counter[tuple[str, str]]]:
+        buckets: dict[tuple[str, str], list[int]] = {}
+        errors = Counter[tuple[str, str]]()
+        for (protocol, api), metrics in self._metrics.apis.items():
+            if protocol == "http":  # the requests that nodes send for it count
+                continue
+            request = api.title().replace("_", "")
+            errors.update({(request, error): count for error, count in metrics.errors.items()})
+            for phase, seconds in metrics.phases.items():
+                counts = seconds.counts
+                counts[0] += sum(metrics.phases["total"].buckets) - sum(counts)  # those without a throttle time
+                for name in (request, "FetchConsumer") if request == "Fetch" else (request,):
+                    buckets[name, phase] = list(map(add, counts, buckets.get((name, phase), repeat(0))))
+        return buckets, errors
 
 
 def add_disk(page: Page, local: BrokerId, io: str) -> None:

@@ -36,6 +36,7 @@ class Metrics:
         self.bytes_to_replicas = 0
         self._request_seconds = self.by_request.handled
         self.quorum_syncs = Seconds()
+        self.partition_syncs = Seconds()
         self.loop_lag = Seconds()
         self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
         ProcessCollector(registry=self.registry)  # CPU, memory and open files, under their usual names for Prometheus
@@ -52,10 +53,12 @@ class Metrics:
     @property
     def requests(self) -> int:
         """The number of requests that were answered."""
+        self.by_request.flush()
         return sum(sum(taken.counts) for taken in self._request_seconds.values())
 
     def counts_of(self, api: str) -> list[int]:
         """Return how many requests of type ``api`` were answered within each of BUCKETS_S, and how many later."""
+        self.by_request.flush()
         taken = self._request_seconds.get(api)
         return [0] * (len(BUCKETS_S) + 1) if taken is None else taken.counts
 
@@ -65,6 +68,7 @@ class Metrics:
 
     def collect(self) -> Iterable[Metric]:
         """Yield all metrics that are not counters of the library. The registry calls this at every scrape."""
+        self.by_request.flush()
         yield CounterMetricFamily("ottla_produce_bytes", "Bytes of batches received", value=self.bytes_in)
         validated = CounterMetricFamily(
             "ottla_produce_validation", "Batches received, by the result of validating their records", labels=["result"]
@@ -83,6 +87,7 @@ class Metrics:
         yield from self.by_request.collect()
         syncs = HistogramMetricFamily("ottla_fsync_seconds", "Time to sync a log to its disk", labels=["log"])
         self.quorum_syncs.add_to(syncs, "quorum")
+        self.partition_syncs.add_to(syncs, "partitions")
         yield syncs
         lag = HistogramMetricFamily("ottla_loop_lag_seconds", "Delay of a timer that is due every five seconds")
         self.loop_lag.add_to(lag)

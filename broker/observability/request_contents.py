@@ -23,6 +23,8 @@ _NAMES: Mapping[int, str] = {
     58: "SASL_AUTHENTICATION_FAILED",
     70: "FETCH_SESSION_ID_NOT_FOUND",
     72: "LISTENER_NOT_FOUND",
+    114: "MISMATCHED_ENDPOINT_TYPE",
+    115: "UNSUPPORTED_ENDPOINT_TYPE",
 }
 _BY_STABLE_CODE = {error.stable_code: error.name for error in ErrorCode}
 ELEMENTS_MAX = 1_000

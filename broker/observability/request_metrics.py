@@ -20,11 +20,11 @@ between them is remote, unless ``waiting_as`` names another phase.
 
 import math
 import types
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from operator import sub
 from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
@@ -53,7 +53,10 @@ LONG_POLLS = frozenset(
 SLOW_LINES_BURST, SLOW_LINES_PER_S = 10, 1.0
 """The rate limit of the log of slow requests."""
 NAMES_LOGGED_MAX = 5
-_FIRST_BOUND_S = BUCKETS_S[0]
+FAST_S = BUCKETS_S[0]
+"""Up to this total, all phases of a request are in the first bucket, so only their sums are needed."""
+PENDING_MAX = 100
+"""Requests of one type whose times are added to the histograms together."""
 
 
 class Client(Protocol):
@@ -79,12 +82,39 @@ class ApiMetrics:
         self.owner = owner
         self.protocol = protocol
         self.api = api
-        self.is_long_poll = api in LONG_POLLS
+        self.slow_s = owner.slow_s
+        # Requests that are not in the histograms yet: the number and the sums of fast ones, and the times of others.
+        self.fast = 0
+        self.fast_queue_s = self.fast_local_s = self.fast_send_s = self.fast_total_s = 0.0
+        self.pending: list[float] = []  # queue, local, send and total of each request
+        self.room = PENDING_MAX  # further requests until the next flush
         self.phases = {phase: Seconds() for phase in PHASES}
-        self.queue, self.local, self.remote, self.send, self.total, self.throttle = self.phases.values()
-        self.handled = owner.handled.setdefault(api, Seconds()) if api in ("produce", "fetch") else None
         self.errors = Counter[str]()
         self.slow = 0
+
+    def flush(self) -> None:
+        """Add the noted times to the histograms. These loops run in C, which costs less than code for each request."""
+        if self.pending:
+            columns = [self.pending[start::4] for start in range(4)]
+            for histogram, durations_s in self._by_histogram(*columns):
+                histogram.observe_all(durations_s)
+            self.pending, self.room = [], PENDING_MAX
+        if self.fast:
+            sums = [self.fast_queue_s], [self.fast_local_s], [self.fast_send_s], [self.fast_total_s]
+            for histogram, [sum_s] in self._by_histogram(*sums):
+                histogram.buckets[0] += self.fast
+                histogram.sum_s += sum_s
+            self.fast, self.fast_queue_s, self.fast_local_s, self.fast_send_s, self.fast_total_s = 0, 0.0, 0.0, 0.0, 0.0
+
+    def _by_histogram(
+        self, queue: list[float], local: list[float], send: list[float], total: list[float]
+    ) -> Iterator[tuple[Seconds, list[float]]]:
+        handled = list(map(sub, map(sub, total, send), queue))
+        remote = list(map(abs, map(sub, handled, local)))  # rounding may give less than 0
+        for phase, durations_s in zip(PHASES, (queue, local, remote, send, total), strict=False):
+            yield self.phases[phase], durations_s
+        if self.api in ("produce", "fetch"):  # Api times the other requests for this histogram
+            yield self.owner.handled.setdefault(self.api, Seconds()), handled
 
     def count_errors(self, errors: Iterable[int | str]) -> None:
         """Count error codes or their names.
@@ -120,13 +150,12 @@ class Timing(msgspec.Struct):
         self.received_s += seconds
 
     @types.coroutine
-    def run(self, work: Awaitable[T], *, is_started: bool = False) -> Generator[Any, Any, T]:
-        """Await the handler ``work``. The time until now was spent in the queue, unless the request ``is_started``."""
+    def run(self, work: Awaitable[T]) -> Generator[Any, Any, T]:
+        """Await the handler ``work``. The time until now was spent in the queue."""
         now_s, steps = self.metrics.owner.now_s, work.__await__()
         _current.set(self)
         step_s = now_s()
-        if not is_started:
-            self.queue_s = step_s - self.received_s - self.local_s
+        self.queue_s = step_s - self.received_s
         error: BaseException | None = None
         while True:
             try:
@@ -148,37 +177,30 @@ class Timing(msgspec.Struct):
             step_s = now_s()
 
     def finish(self, sent_s: float) -> None:
-        """Record the request. Every request comes here, so this method avoids calls."""
-        metrics, queue_s, local_s = self.metrics, self.queue_s, self.local_s
-        total_s = sent_s - self.received_s
-        send_s = sent_s - self.ready_s
-        remote_s = total_s - send_s - queue_s - local_s
-        if remote_s < 0.0:  # by rounding
-            remote_s = 0.0
-        phase = metrics.queue
-        phase.sum_s += queue_s
-        phase.buckets[0 if queue_s <= _FIRST_BOUND_S else bisect_left(BUCKETS_S, queue_s)] += 1
-        phase = metrics.local
-        phase.sum_s += local_s
-        phase.buckets[0 if local_s <= _FIRST_BOUND_S else bisect_left(BUCKETS_S, local_s)] += 1
-        phase = metrics.remote
-        phase.sum_s += remote_s
-        phase.buckets[0 if remote_s <= _FIRST_BOUND_S else bisect_left(BUCKETS_S, remote_s)] += 1
-        phase = metrics.send
-        phase.sum_s += send_s
-        phase.buckets[0 if send_s <= _FIRST_BOUND_S else bisect_left(BUCKETS_S, send_s)] += 1
-        phase = metrics.total
-        phase.sum_s += total_s
-        phase.buckets[0 if total_s <= _FIRST_BOUND_S else bisect_left(BUCKETS_S, total_s)] += 1
-        if (handled := metrics.handled) is not None:
-            handled_s = local_s + remote_s
-            handled.sum_s += handled_s
-            handled.buckets[0 if handled_s <= _FIRST_BOUND_S else bisect_left(BUCKETS_S, handled_s)] += 1
+        """Record the request. Every request comes here, so this only notes its times; see ``ApiMetrics.flush``."""
+        metrics, total_s = self.metrics, sent_s - self.received_s
+        if total_s <= FAST_S:
+            metrics.fast += 1
+            metrics.fast_queue_s += self.queue_s
+            metrics.fast_local_s += self.local_s
+            metrics.fast_send_s += sent_s - self.ready_s
+            metrics.fast_total_s += total_s
+        else:
+            metrics.pending += (self.queue_s, self.local_s, sent_s - self.ready_s, total_s)
+            metrics.room -= 1
+            if not metrics.room:
+                metrics.flush()
+        if total_s >= metrics.slow_s or self.throttle_s:
+            self._finish_late(sent_s)
+        self.subject = None  # tasks that the handler has started keep this object in their context
+
+    def _finish_late(self, sent_s: float) -> None:
+        metrics, total_s, send_s = self.metrics, sent_s - self.received_s, sent_s - self.ready_s
+        remote_s = max(0.0, total_s - send_s - self.queue_s - self.local_s)
         if self.throttle_s:
-            metrics.throttle.observe(self.throttle_s)
-        if total_s + self.throttle_s - (remote_s if metrics.is_long_poll else 0.0) >= metrics.owner.slow_s:
-            metrics.owner.note_slow(self, (queue_s, local_s, remote_s, send_s, total_s, self.throttle_s))
-        self.subject = None  # tasks that the handler has started may keep this object in their context
+            metrics.phases["throttle"].observe(self.throttle_s)
+        if total_s + self.throttle_s - (remote_s if metrics.api in LONG_POLLS else 0.0) >= metrics.slow_s:
+            metrics.owner.note_slow(self, (self.queue_s, self.local_s, remote_s, send_s, total_s, self.throttle_s))
 
 
 _current: ContextVar[Timing | None] = ContextVar("timing", default=None)
@@ -273,12 +295,18 @@ class RequestMetrics:
             **{name: value for name, value in details.items() if value},
         )
 
+    def flush(self) -> None:
+        """Bring all histograms up to date. Call this before reading one."""
+        for metrics in self.apis.values():
+            metrics.flush()
+
     def errors(self) -> Counter[str]:
         """Return the number of errors by name."""
         return sum((each.errors for each in self.apis.values()), Counter[str]())
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for Prometheus."""
+        self.flush()
         errors = CounterMetricFamily(
             "ottla_request_errors", "Requests or partitions refused, by error", labels=["error"]
         )

@@ -24,6 +24,11 @@ def _traffic(name: str) -> str:
     return f"sum(rate(kafka_server_brokertopicmetrics_{name}_total{{{OF_TOPICS}}}[$__rate_interval])) by (topic)"
 
 
+def _phases(api: str) -> str:
+    rate = f'rate(ottla_request_phase_seconds_%s{{{OF_NODES},api="{api}"}}[$__rate_interval])'
+    return f"sum by (phase) ({rate % 'sum'}) / sum by (phase) ({rate % 'count'})"
+
+
 ROWS: dict[str, tuple[Panel, ...]] = {
     "Cluster": (
         Panel("Nodes that run", 'sum(up{job="ottla"})', "nodes"),
@@ -34,6 +39,22 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "histogram_quantile(0.99, "
             'sum by (le) (rate(ottla_request_seconds_bucket{api="produce"}[$__rate_interval])))',
             "p99",
+            "s",
+        ),
+    ),
+    "Requests": (
+        Panel(
+            "Errors",
+            f"sum by (api, error) (rate(ottla_api_errors_total{{{OF_NODES}}}[$__rate_interval]))",
+            "{{api}} {{error}}",
+            "cps",
+        ),
+        Panel("Produce, mean time by phase", _phases("produce"), "{{phase}}", "s"),
+        Panel("Fetch, mean time by phase", _phases("fetch"), "{{phase}}", "s"),
+        Panel(
+            "Slowest syncs (p99)",
+            f"histogram_quantile(0.99, rate(ottla_fsync_seconds_bucket{{{OF_NODES}}}[$__rate_interval]))",
+            "{{instance}} {{log}}",
             "s",
         ),
     ),

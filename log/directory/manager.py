@@ -1,7 +1,7 @@
 """One data directory: its partition logs, their checkpoints, and background flushing."""
 
 import re
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -421,6 +421,10 @@ class LogManager:
         could not write.
         """
         await self._flusher.run(run_in_executor)
+
+    def time_syncs(self, on_synced: Callable[[float], None]) -> None:
+        """Call ``on_synced`` with the seconds that each sync of a log takes, in the thread that syncs."""
+        self._shared.on_synced = on_synced
 
     async def flush(self, run_in_executor: RunBlocking) -> None:
         """Sync every log that has unsynced bytes, then write the recovery points."""

@@ -42,6 +42,7 @@ class DataDirectory:
         self.reserve_bytes = reserve_bytes
         self.on_flush_wanted: Callable[[], None] = _nothing
         self.before_recovery_point_falls: Callable[[], None] = _nothing
+        self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync of a log, in its thread
         self._storage = storage
         self._clock = clock
         self._room = 0  # bytes that may be appended before free space is checked again
@@ -62,6 +63,16 @@ class DataDirectory:
         self.unsynced_bytes += size_bytes
         if unsynced_in_log >= FLUSH_LOG_BYTES:
             self.on_flush_wanted()
+
+    @contextmanager
+    def timing_sync(self) -> Iterator[None]:
+        """Report the duration of the block to ``on_synced``, also if the sync fails."""
+        began_s = self._clock.monotonic()
+        try:
+            yield
+        finally:
+            if self.on_synced is not None:
+                self.on_synced(self._clock.monotonic() - began_s)
 
     def fail(self, error: LogError) -> None:
         """Mark the directory as failed, after the disk refused a write or an fsync.

@@ -65,8 +65,9 @@ class Durability:
             return point.recovery_point
         end = self._segments.durable_up_to(end)
         try:
-            self._sync_beside()
-            self._segments.sync_above(point.recovery_point)
+            with self._shared.timing_sync():
+                self._sync_beside()
+                self._segments.sync_above(point.recovery_point)
         except OSError as error:
             if self.closed:  # by another thread, meanwhile
                 return point.recovery_point  # type: ignore[unreachable]

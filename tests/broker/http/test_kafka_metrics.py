@@ -63,6 +63,7 @@ GROUP_T = (("consumergroup", "g"), ("topic", "t"))
 
 
 def test_one_node_can_tell_of_all(servers: LocalCluster) -> None:
+    read(next(iter(servers)), "?scope=cluster")  # its requests to the other nodes add lines to their pages
     pages, whole = [read(server) for server in servers], read(next(iter(servers)), "?scope=cluster")
     for name in set().union(*pages):
         together = {labels for page in pages for labels in page.get(name, {})}
