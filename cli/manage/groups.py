@@ -25,6 +25,7 @@ T = TypeVar("T")
 
 LIST_COLUMNS = ("group", "type", "state", "members")
 PARTITION_COLUMNS = ("topic", "partition", "committed", "end", "lag", "member")
+MEMBER_COLUMNS = ("member", "client", "host", "partitions")
 SPARE_COLUMNS = ("committed", "end")
 SEEK_COLUMNS = ("topic", "partition", "committed", "new", "lag")
 FORGET_COLUMNS = ("topic", "partition", "committed")
@@ -158,7 +159,7 @@ def _change(change: "OffsetChange") -> dict[str, Any]:
 
 
 def show_description(group: "GroupDescription", output: Output) -> None:
-    """Print a group's total lag, and a row for each partition."""
+    """Print a group's total lag, a row for each partition, and one for each member."""
     from ottla.client.administration.group_descriptions import classic_members, group_document
 
     document = group_document(group)
@@ -174,6 +175,11 @@ def show_description(group: "GroupDescription", output: Output) -> None:
         rows = document["partitions"]
         pending = ("pending",) if any(row["pending"] is not None for row in rows) else ()
         show_table(rows, (*PARTITION_COLUMNS, *pending), SPARE_COLUMNS)
+    if group.members:
+        print()
+        counts = (None if member.partitions is None else len(member.partitions) for member in group.members)
+        members = [{**row, "partitions": count} for row, count in zip(document["members"], counts, strict=True)]
+        show_table(members, MEMBER_COLUMNS, ("host",))
 
 
 def _of_group(servers: str, name: str, work: "Callable[[Client], Awaitable[T]]", *, hint: str = "") -> T:

@@ -29,9 +29,9 @@ class GroupPartition:
     * ``committed``: the offset of the next record to read, or None without a commit. In a share group, it is the first
       unfinished record.
     * ``end``: the high watermark, or None if the leader did not answer.
-    * ``lag``: the number of records between them that were not deleted, or None if one is unknown. In a share group,
-      finished ones do not count.
-    * ``member``: the id of the member that reads the partition, only in groups whose coordinator assigns (KIP-848).
+    * ``lag``: the number of records between them that were not deleted; without a commit, all records of the partition.
+      None if the leader did not answer. In a share group, finished ones do not count.
+    * ``member``: the id of the member that the partition is assigned to, or None.
     * ``pending``: a newer offset that counts once its transaction is committed, or None.
     """
 
@@ -50,10 +50,12 @@ class GroupMember:
     """A member of a group.
 
     * ``epoch``: its member epoch, None in a classic group.
-    * ``partitions``: its assignment, or None in a classic group, where only the members know it.
+    * ``partitions``: its assignment. While a classic group rebalances, it is the last one or empty. None if a
+      classic member's assignment is not in the format of Kafka's consumers, as in a group of Kafka Connect.
     * ``protocol``: "consumer", "classic", "share" or "streams". A consumer group can have classic members during a
       migration.
     * ``pattern``: the regular expression of its subscription, if any.
+    * ``host``: its IP address as the coordinator sees it, or None if that is not known.
     """
 
     member_id: str
@@ -63,6 +65,7 @@ class GroupMember:
     partitions: tuple[Place, ...] | None
     protocol: str = "classic"
     pattern: str | None = None
+    host: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +146,7 @@ def _member_document(member: GroupMember) -> dict[str, Any]:
         "member": member.member_id,
         "instance": member.instance_id,
         "client": member.client_id,
+        "host": member.host,
         "epoch": member.epoch,
         "protocol": member.protocol,
         "pattern": member.pattern,

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from ottla.log.model import BrokerId, Offset, TopicId
+from ottla.log.model import BrokerId, Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import (
     CONSUMER,
@@ -23,7 +23,16 @@ from ottla.protocol.groups import (
     StreamsGroupDescribeRequest,
     StreamsGroupDescribeResponse,
 )
-from ottla.protocol.records import EARLIEST, LATEST, ErrorResponse, MetadataRequest, MetadataResponse, OffsetResult
+from ottla.protocol.records import (
+    EARLIEST,
+    LATEST,
+    ErrorResponse,
+    MetadataRequest,
+    MetadataResponse,
+    OffsetResult,
+    TopicMetadata,
+)
+from ottla.protocol.subscriptions import decode_assignment
 
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
@@ -101,7 +110,7 @@ class GroupViews:
         for place in places:
             found, end = committed.get(place), ends.get(place)
             offset = None if found is None else found.offset
-            lag = None if offset is None or end is None else max(0, end - max(offset, starts.get(place) or 0))
+            lag = _lag(offset, starts.get(place), end)
             text, pending = ("", None) if found is None else (found.metadata, found.pending)
             partitions.append(GroupPartition(*place, offset, end, lag, owners.get(place), text, pending))
         return GroupDescription(
@@ -121,7 +130,8 @@ class GroupViews:
             return None
         check_answer(found.error, found.message)
         await self._cluster.refresh()
-        names = await self._topic_names(topic.topic_id for member in found.members for topic in member.assignment)
+        topics = await self._visible_topics() if any(member.assignment for member in found.members) else ()
+        names = {topic.topic_id: topic.name for topic in topics}
         members = tuple(
             GroupMember(
                 member.member_id,
@@ -131,6 +141,7 @@ class GroupViews:
                 tuple((names.get(t.topic_id, t.topic_id), n) for t in member.assignment for n in t.partitions),
                 member.member_type,
                 member.subscribed_topic_regex,
+                member.client_host or None,
             )
             for member in found.members
         )
@@ -142,8 +153,18 @@ class GroupViews:
         if found.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         check_answer(found.error, found.message)
+        are_consumers = found.protocol_type == CONSUMER
+        topics = await self._visible_topics() if are_consumers and found.members else ()
+        sizes = {topic.name: len(topic.partitions) for topic in topics}
         members = tuple(
-            GroupMember(member.member_id, member.group_instance_id, member.client_id, None, None)
+            GroupMember(
+                member.member_id,
+                member.group_instance_id,
+                member.client_id,
+                None,
+                _assigned(member.assignment, sizes) if are_consumers else None,
+                host=member.client_host or None,
+            )
             for member in found.members
         )
         return GroupDescription(group, "classic", found.state, found.generation_id, found.protocol_data, members, ())
@@ -171,20 +192,19 @@ class GroupViews:
                 member.member_epoch,
                 tuple((topic.topic, number) for topic in member.partitions for number in topic.partitions),
                 STREAMS,
+                host=member.client_host or None,
             )
             for member in found.members
         )
         return GroupDescription(group, STREAMS, found.state, found.group_epoch, "", members, ())
 
-    async def _topic_names(self, topic_ids: Iterable[TopicId]) -> dict[TopicId, str]:
-        if not set(topic_ids):
-            return {}
+    async def _visible_topics(self) -> tuple[TopicMetadata, ...]:
         request = MetadataRequest(None, False, self._cluster.metadata_index)
         response = (await self._cluster.ask_any(request, timeout_s=NAMES_TIMEOUT_S)).response
         if isinstance(response, ErrorResponse):
             raise error_for(response.error, response.message)
         assert isinstance(response, MetadataResponse)
-        return {topic.topic_id: topic.name for topic in response.topics if topic.topic_id is not None}
+        return response.topics
 
     async def _fetched(self, group: str, *, with_pending: bool = False) -> OffsetFetchResponse:
         request = OffsetFetchRequest(group, None, with_pending=with_pending)
@@ -220,7 +240,22 @@ class GroupViews:
 
 def _is_behind(committed: Mapping[Place, FetchedOffset], ends: Mapping[Place, Offset | None], place: Place) -> bool:
     found, end = committed.get(place), ends.get(place)
-    return found is not None and found.offset is not None and end is not None and found.offset < end
+    return end is not None and (0 if found is None else found.offset or 0) < end
+
+
+def _lag(committed: Offset | None, start: Offset | None, end: Offset | None) -> int | None:
+    if end is None or (committed is None and start is None and end > 0):
+        return None
+    return max(0, end - max(committed or 0, start or 0))
+
+
+def _assigned(assignment: bytes, sizes: Mapping[str, int]) -> tuple[Place, ...] | None:
+    """Decode a classic member's assignment, or return None. Only partitions of the topics in ``sizes`` are kept."""
+    try:
+        assigned = decode_assignment(assignment)
+    except ValueError:
+        return None
+    return tuple(sorted((topic, number) for topic, number in assigned if 0 <= number < sizes.get(topic, 0)))
 
 
 def no_group(group: str) -> RequestFailed:

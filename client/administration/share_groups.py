@@ -38,6 +38,7 @@ async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription
             member.member_epoch,
             tuple((topic.topic, number) for topic in member.assignment for number in topic.partitions),
             SHARE,
+            host=member.client_host or None,
         )
         for member in found.members
     )

@@ -3,6 +3,7 @@
 import itertools
 import json
 import re
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -199,6 +200,26 @@ def test_a_group_seeks_after_it_was_shown_what_changes(page: Page, servers: Loca
     expect(page.get_by_role("dialog")).to_have_count(0)
     expect(page.get_by_role("row", name="orders-1 0 20 20")).to_be_visible()
     assert by_sdk(servers, lambda client: client.admin.describe_group("late")).partitions[0].committed == 0
+
+
+def test_a_classic_group_has_its_members_and_the_lag_without_commits(page: Page, servers: LocalCluster) -> None:
+    def look(client: sync.Client) -> None:
+        with client.consumer("orders", group="classic", protocol="classic", start="earliest", auto_commit=False) as one:
+            next(one)
+            joined.set()
+            seen.wait()
+
+    joined, seen = threading.Event(), threading.Event()
+    with ThreadPoolExecutor(1) as threads:
+        member = threads.submit(by_sdk, servers, look)
+        try:
+            assert joined.wait(60), member.exception(0)
+            page.goto(url(servers, "groups/classic"))
+            expect(page.locator("#members")).to_contain_text("orders-0, orders-1, orders-2", timeout=30_000)
+            expect(page.get_by_role("row", name=re.compile(r"^orders ?-1 none 20 20 "))).to_be_visible()
+            expect(page.get_by_text("nobody")).to_have_count(0)
+        finally:
+            seen.set()
 
 
 def test_a_node_is_drained(page: Page, servers: LocalCluster) -> None:

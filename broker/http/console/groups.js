@@ -45,6 +45,14 @@ function Seek({ group, topics, close, done }) {
     <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${changes === null ? 'Show what changes' : 'Apply'}</button></menu></form><//>`;
 }
 
+const PARTITIONS_SHOWN = 12;
+
+function assignment(partitions) {
+  if (partitions === null) return 'unknown';
+  const more = partitions.length - PARTITIONS_SHOWN;
+  return (partitions.slice(0, PARTITIONS_SHOWN).join(', ') || 'none') + (more > 0 ? ` and ${whole(more)} more` : '');
+}
+
 export function Group({ name }) {
   const look = usePoll(`v1/groups/${encodeURIComponent(name)}`);
   const history = useHistory(look.data?.lag, look.at);
@@ -52,13 +60,18 @@ export function Group({ name }) {
   return html`<div class="head"><h1>${name}</h1><button onClick=${() => setDialog('seek')}>Seek</button><button class="danger" onClick=${() => setDialog('delete')}>Delete</button></div>
     <${Loaded} of=${look}>${(group) => {
     const names = Object.fromEntries(group.members.map((each) => [each.member, each.instance || each.client || each.member]));
+    const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'nobody';
     return html`<dl class="facts"><div><dt>State</dt><dd>${group.state}</dd></div><div><dt>Members</dt><dd>${whole(group.members.length)}</dd></div>
         <div><dt>Lag</dt><dd>${whole(group.lag)}<${Spark} values=${history} steps=${60} label="Lag, the last two minutes" /></dd></div></dl>
       ${group.partitions.length === 0 ? html`<p class="empty">This group has committed nothing yet.</p>` : html`<table>
         <thead><tr><th>Partition</th><th class="number">Committed</th><th class="number">End</th><th class="number">Lag</th><th>Read by</th></tr></thead>
         <tbody>${group.partitions.map((row) => html`<tr class="row" key=${`${row.topic}-${row.partition}`}><td><a href=${link('topics', row.topic)}>${row.topic}</a>-${row.partition}</td>
           <td class="number">${row.committed ?? 'none'}</td><td class="number">${row.end ?? 'unknown'}</td><td class=${`number ${row.lag > 0 ? 'warn' : ''}`}>${whole(row.lag)}</td>
-          <td class="mono">${row.member ? html`<span title=${row.member}>${names[row.member] ?? row.member}</span>` : html`<span class="soft">nobody</span>`}</td></tr>`)}</tbody></table>`}
+          <td class="mono">${row.member ? html`<span title=${row.member}>${names[row.member] ?? row.member}</span>` : html`<span class="soft">${unowned}</span>`}</td></tr>`)}</tbody></table>`}
+      ${group.members.length > 0 && html`<h2>Members</h2><table id="members">
+        <thead><tr><th>Client</th><th class="small">Member</th><th>Host</th><th>Partitions</th></tr></thead>
+        <tbody>${group.members.map((each) => html`<tr key=${each.member}><td class="mono">${names[each.member]}</td><td class="mono soft small">${each.member}</td>
+          <td>${each.host || 'unknown'}</td><td>${assignment(each.partitions)}</td></tr>`)}</tbody></table>`}
       ${group.type === 'share' && [...new Set(group.partitions.map((row) => row.topic))].slice(0, 5).map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${name} />`)}
       ${dialog === 'seek' && html`<${Seek} group=${name} topics=${[...new Set(group.partitions.map((row) => row.topic))]} close=${() => setDialog(null)} done=${look.again} />`}`; }}<//>
     ${dialog === 'delete' && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the group" command=${`ottla group rm ${name}`} close=${() => setDialog(null)}

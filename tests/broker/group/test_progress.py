@@ -1,10 +1,12 @@
 """The figures of a coordinator's groups for the metrics."""
 
+from ottla.broker.group.classic_state import ClassicGroup, ClassicMember
 from ottla.broker.group.group_table import GroupTable
 from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.group.progress import GroupProgress, progress_of
 from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.log.model import Offset, TopicId
+from ottla.log.model import Offset, TopicId, TopicPartition
+from ottla.protocol.subscriptions import encode_assignment
 
 from .worlds import topic_id
 
@@ -32,3 +34,14 @@ def test_offsets_of_deleted_topics_do_not_count() -> None:
     for gone in (table("g", topic="gone"), table("g", of=topic_id("u"))):
         assert progress_of([gone], 1, 100) == [GroupProgress("g", 0, {})]
     assert progress_of([table("g", of=None)], 1, 100)[0].committed
+
+
+def test_only_assignments_of_consumers_are_decoded() -> None:
+    made, group = table(), ClassicGroup("g")
+    made.groups["g"], group.protocol_type = group, "consumer"
+    for name, assignment in (("a", encode_assignment([TopicPartition("t", 2)])), ("b", b"\xff"), ("c", b"")):
+        group.members[name] = ClassicMember(name, None, "", 1, 1, (), assignment)
+    assert progress_of([made], 1, 100) == [GroupProgress("g", 3, {}, frozenset({("t", 2)}))]
+    assert progress_of([made], 1, 0) == [], "assigned partitions count against the limit"
+    group.protocol_type = "connect"
+    assert progress_of([made], 1, 100) == [GroupProgress("g", 3, {})]

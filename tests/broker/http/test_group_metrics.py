@@ -151,6 +151,13 @@ async def test_a_lag_that_needs_a_silent_leader_is_missing() -> None:
     assert found["g"].lags == {"b": 1}
 
 
+async def test_assigned_partitions_without_a_commit_count_with_all_their_records() -> None:
+    assigned = frozenset({("a", 0), ("a", 1), ("b", 0), ("b", -1), ("b", 2), ("gone", 0)})
+    progress, leaders, half = group("g", a=[7])._replace(assigned=assigned), Leaders(), Leaders(2)
+    assert (await figures_of([progress], leaders.image, leaders.ask))["g"].lags == {"a": 3 + 5, "b": 5}
+    assert (await figures_of([progress], half.image, half.ask))["g"].lags == {"b": 5}
+
+
 async def test_leaders_are_asked_for_many_partitions_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_lag, "BATCH", 100)
     leaders = Leaders(2, partitions=300)
