@@ -3,6 +3,7 @@
 Both follow the declared fields of the messages, so a new message needs no code here.
 """
 
+import re
 from base64 import urlsafe_b64encode
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
@@ -102,14 +103,26 @@ def named_in(request: object, topic_name: Callable[[TopicId], str | None]) -> Na
             topics[topic_name(topic_id) or topic_id] = None
         elif isinstance(value, UUID) or not value:
             continue
-        elif field in _TOPIC_FIELDS or (field == "name" and ("Topic" in owner or "Partitions" in owner)):
+        elif field in _TOPIC_FIELDS or (field == "name" and _OF_TOPICS.search(owner)):
             topics[value] = None
         elif field in _GROUP_FIELDS:
             groups[value] = None
     return Named([name for name in topics if name], list(groups))
 
 
-_TOPIC_FIELDS = frozenset({"topic", "topics", "topic_name", "topic_names", "subscribed_topic_names"})
+_TOPIC_FIELDS = frozenset(
+    {
+        "topic",
+        "topics",
+        "topic_name",
+        "topic_names",
+        "subscribed_topic_names",
+        "source_topics",
+        "repartition_sink_topics",
+    }
+)
+_OF_TOPICS = re.compile("Topic(?!Config)|Partitions")
+"""Matches the classes whose field ``name`` is that of a topic."""
 _GROUP_FIELDS = frozenset({"group", "groups", "group_id", "group_ids", "groups_names"})
 
 

@@ -138,6 +138,7 @@ class Timing(msgspec.Struct):
     ready_s: float = 0.0
     throttle_s: float = 0.0
     errors: Sequence[int | str] = ()  # in the response; they are counted already
+    waited_s: float = 0.0  # between the steps of its handler, without what ``waiting_as`` has moved
 
     def count_errors(self, errors: Sequence[int | str]) -> None:
         """Count errors of the response."""
@@ -175,6 +176,7 @@ class Timing(msgspec.Struct):
             except BaseException as thrown:  # such as a cancellation, which the handler gets
                 error = thrown
             step_s = now_s()
+            self.waited_s += step_s - self.ready_s
 
     def finish(self, sent_s: float) -> None:
         """Record the request. Every request comes here, so this only notes its times; see ``ApiMetrics.flush``."""
@@ -213,17 +215,17 @@ def current_timing() -> Timing | None:
 
 @contextmanager
 def waiting_as(phase: Literal["queue", "local", "throttle"]) -> Iterator[None]:
-    """Count the time of this block, which awaits something, in ``phase`` of the current request instead of remote."""
+    """Count the waits of this block in ``phase`` of the current request instead of remote."""
     timing = _current.get()
     if timing is None:
         yield
         return
-    now_s = timing.metrics.owner.now_s
-    began_s, local_s = now_s(), timing.local_s
+    before_s = timing.waited_s
     try:
         yield
     finally:
-        waited_s = max(0.0, now_s() - began_s - (timing.local_s - local_s))
+        waited_s = timing.waited_s - before_s
+        timing.waited_s = before_s  # an enclosing block must not count it again
         if phase == "queue":
             timing.queue_s += waited_s
         elif phase == "local":

@@ -1,10 +1,14 @@
 """The figures of a coordinator's groups for the metrics."""
 
+from types import SimpleNamespace
+
 from ottla.broker.group.classic_state import ClassicGroup, ClassicMember
 from ottla.broker.group.group_table import GroupTable
 from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.group.progress import GroupProgress, progress_of
 from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
+from ottla.broker.group.streams.state import StreamsGroupState
+from ottla.broker.group.streams.tasks import Tasks
 from ottla.log.model import Offset, TopicId, TopicPartition
 from ottla.protocol.subscriptions import encode_assignment
 
@@ -45,3 +49,12 @@ def test_only_assignments_of_consumers_are_decoded() -> None:
     assert progress_of([made], 1, 0) == [], "assigned partitions count against the limit"
     group.protocol_type = "connect"
     assert progress_of([made], 1, 100) == [GroupProgress("g", 3, {})]
+
+
+def test_members_of_a_streams_group_have_the_source_partitions_of_their_active_tasks() -> None:
+    made, group = table(), StreamsGroupState("g")
+    made.groups["g"] = group
+    group.topology = SimpleNamespace(subtopologies=[SimpleNamespace(subtopology_id="0", sources=("t",))])
+    tasks = Tasks(active=frozenset({("0", 1)}), standby=frozenset({("0", 2)}))
+    group.members["a"] = SimpleNamespace(current=SimpleNamespace(assigned=tasks))
+    assert progress_of([made], 1, 100) == [GroupProgress("g", 1, {}, frozenset({("t", 1)}))]

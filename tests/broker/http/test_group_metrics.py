@@ -121,7 +121,7 @@ class Leaders:
         self.asked: list[tuple[int, str, int]] = []
         self._silent = silent
         states = [SimpleNamespace(leader=BrokerId(1 + number % 2)) for number in range(partitions)]
-        topics = {name: SimpleNamespace(topic_id=TopicId(name), partitions=states) for name in "ab"}
+        topics = {name: SimpleNamespace(name=name, topic_id=TopicId(name), partitions=states) for name in "ab"}
         self.image: Any = SimpleNamespace(topics=topics)
 
     async def ask(self, leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:

@@ -316,9 +316,10 @@ def test_metadata_responses_are_written_as_kio_reads_them(version: int, data: st
     }
     endpoints = tuple(BrokerEndpoint(number, "http", 1, rack="r" if number % 2 else None) for number in addresses)
     response = MetadataResponse("cluster", 9, BrokerId(1), BrokerId(2), 3, endpoints, topics)
-    found = read_response(
-        ApiKey.METADATA, version, encode_metadata(version, response, addresses, [], Operations(True, True))
-    )
+    body = encode_metadata(version, response, addresses, [], Operations(True, True))
+    found = read_response(ApiKey.METADATA, version, body)
+    errors = [each.error_code for topic in found.topics for each in (topic, *topic.partitions) if each.error_code]
+    assert getattr(body, "errors", []) == errors
     assert [(b.node_id, b.host, b.port) for b in found.brokers] == [(n, *address) for n, address in addresses.items()]
     if version >= 1:
         assert found.controller_id == (2 if BrokerId(2) in addresses else min(addresses, default=1))

@@ -40,7 +40,7 @@ def metrics_in(expression: str) -> set[str]:
 
 
 def test_each_alert_says_what_to_do() -> None:
-    assert [rule["alert"] for rule in rules()] == re.findall(r"^\| `(\w+)` \| ", PAGE, re.MULTILINE)
+    assert [rule["alert"] for rule in rules()] == re.findall(r"^\| `(Ottla\w+)` \| ", PAGE, re.MULTILINE)
 
 
 def test_nodes_have_the_metrics_of_all_rules() -> None:

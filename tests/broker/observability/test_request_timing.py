@@ -1,7 +1,10 @@
 """Each wait of a request is counted in its phase, and slow requests are logged. The tests move the clocks."""
 
 import asyncio
+import os
+import random
 import time
+from dataclasses import fields, is_dataclass
 from types import SimpleNamespace
 from typing import get_args
 from uuid import UUID
@@ -11,7 +14,7 @@ from structlog.testing import capture_logs
 
 from ottla.broker.http.logins.routes import ROUTES
 from ottla.broker.kafka.codec.wire import topic_id_of
-from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.kafka.versions import SERVED, ApiKey
 from ottla.broker.observability import request_metrics
 from ottla.broker.observability.histogram import BUCKETS_S, Seconds, quantile_s
 from ottla.broker.observability.kafka_names import WINDOW_S, Page, RequestLines
@@ -33,9 +36,12 @@ from ottla.protocol.records import (
     Request,
 )
 from tests.log.builders import batch
+from tests.released.typed_messages import Channel, examples
 
 from ..http import test_streams as sdk
 from ..kafka import test_usual_requests as kafka
+from ..kafka.examples import example
+from ..kafka.kio_bytes import request_class
 from ..kafka.node import Raw
 from ..kafka.test_connection import Story, settle
 from .test_request_errors import http, samples
@@ -84,9 +90,11 @@ async def test_steps_of_a_handler_are_local_and_its_waits_are_remote():
         node.now_s += 2
         await after(4)
         for phase, seconds in (("queue", 8), ("local", 16), ("throttle", 32)):
-            with waiting_as(phase):
+            node.now_s += 16
+            with waiting_as("local"), waiting_as(phase):
                 await after(seconds)
-        node.now_s += 64
+        with waiting_as("queue"):  # it does not wait
+            node.now_s += 16
         return "response"
 
     timing = Timing(node.requests.of("sdk", "x"), None, node.now_s - 1)
@@ -319,6 +327,40 @@ def test_topics_and_groups_are_found_in_requests_of_all_protocols():
     assert named_in(None, name_of) == ([], [])
 
 
+@pytest.mark.parametrize("key", SERVED, ids=lambda key: key.name)
+def test_the_topics_of_each_kafka_request_are_those_that_its_schema_declares(key):
+    def declared(value):
+        if isinstance(value, tuple):
+            return {name for each in value for name in declared(each)}
+        found = set()
+        for field in fields(value) if is_dataclass(value) else ():
+            inner = getattr(value, field.name)
+            names = inner if isinstance(inner, tuple) else (inner,)
+            found |= {*names} if "TopicName" in str(field.type) else declared(inner)
+        return found - {"", None}
+
+    chance = random.Random(key)
+    for version in [SERVED[key].oldest, SERVED[key].newest] * 10:
+        request = example(request_class(key, version), chance)
+        assert set(named_in(request, lambda topic_id: "by id").topics) - {"by id"} == declared(request)
+
+
+def test_every_request_of_the_sdk_can_be_logged():
+    named = {tag: named_in(each, lambda topic_id: "by id") for tag, each in examples(Channel(Request)).items()}
+    assert named["produce"] == named["fetch"] == named["list_offsets"] == (["by id"], [])
+
+
+def test_requests_of_the_sdk_that_a_quota_delays():
+    with cluster() as servers, sync.connect(servers) as client:
+        client.admin.create_topic("t", partitions=1)
+        client.admin.set_quota({"produce": 20_000}, user="*")
+        with client.producer() as producer:
+            producer.send("t", os.urandom(204_000))  # 2 % more than a client may send at once
+        counts = samples(servers, "ottla_request_phase_seconds_count", "protocol", "api", "phase")
+    assert counts["sdk", "produce", "throttle"] == 1
+    assert counts["sdk", "metadata", "throttle"] == 0 < counts["sdk", "metadata", "total"]
+
+
 def test_a_node_logs_who_was_slow_in_each_protocol(monkeypatch):
     """Each reading of the node's clock takes 1 ms, so every request is slow."""
     readings = iter(range(10**9))
@@ -348,4 +390,5 @@ def test_a_node_logs_who_was_slow_in_each_protocol(monkeypatch):
     }
     for phase in ("queue", "local", "remote", "send", "total"):
         assert (counts["kafka", "produce", phase], counts["kafka", "fetch", phase]) == (2, 2)
+    assert ("http", "GET /v1/stream", "total") not in counts, "a stream is no slow request"
     assert syncs["partitions"] >= 4, "each of the four writes has waited for a sync"
