@@ -6,6 +6,19 @@ from .message import Message
 
 DEFAULT_CONTEXT = "."
 """A context is a set of subjects. ``:.staging:orders`` is the subject ``orders`` in the context ``.staging``."""
+OWNERS = "owners"
+"""Before the path of an id, a GUID or a version: asks for the list of its ``Owner``s (level 3). Only nodes need it."""
+
+
+class Owner(msgspec.Struct, frozen=True, order=True):
+    """A subject that has a certain schema, or with ``refers`` one that refers to it, perhaps through others.
+
+    ``is_referenced`` is whether other schemas refer to that version of this subject.
+    """
+
+    subject: str
+    refers: bool = False
+    is_referenced: bool = False
 
 
 class SchemasRequest(Message, tag="schemas"):

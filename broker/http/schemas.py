@@ -11,6 +11,8 @@ from ottla.client.version import VERSION
 from ottla.protocol.records import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
+from .logins.entrance import current_caller
+
 TIMEOUT_S = 10.0
 CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 
@@ -18,7 +20,7 @@ CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 class SchemasDoor:
     """``client`` returns a client that sends requests in the caller's name.
 
-    ``known`` returns the answer that this node already knows. That is only what an id means, which every user may know.
+    ``known`` returns the answer that this node already knows. It is used only if no permissions are checked.
     """
 
     def __init__(
@@ -46,7 +48,7 @@ class SchemasDoor:
         parts = tuple(unquote(part) for part in path.split("/") if part)
         pairs = zip(request.query.getall("key", []), request.query.getall("value", []), strict=False)
         asked = SchemasRequest(request.method, parts, dict(request.query), await request.read(), properties=dict(pairs))
-        known = self._known(asked)
+        known = self._known(asked) if current_caller().mode == "open" else None
         if known is not None:
             return _response(known.status, known.body)
         client = await self._client()

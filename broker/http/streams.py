@@ -317,9 +317,11 @@ class DataStream:
                 self._checks.try_out(request)
             if self._quota.applies:
                 split_batches(body, ())
-                begin = self._api.begin if self._checks is None or mode != "on" else self._checks.begin
+                begin = (
+                    self._api.begin if self._checks is None or not self._checks.answers(request) else self._checks.begin
+                )
                 answer = self._quota.answer(request, partial(begin, request, body))
-            elif self._checks is not None and mode == "on":
+            elif self._checks is not None and mode != "open" and self._checks.answers(request):
                 answer = self._checks.begin(request, body)
             else:
                 answer = self._api.begin(request, body, packed=True)

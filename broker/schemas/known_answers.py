@@ -6,7 +6,7 @@ A schema that was deleted for good through another node is still returned for a 
 
 from collections.abc import Callable
 
-from ottla.protocol.schemas import SchemasRequest, SchemasResponse, split_path
+from ottla.protocol.schemas import OWNERS, SchemasRequest, SchemasResponse, split_path
 
 KEPT_S = 60.0
 BYTES_MAX = 16_000_000
@@ -49,6 +49,8 @@ def _key(request: SchemasRequest) -> Key:
 
 
 def _is_fixed(request: SchemasRequest) -> bool:
-    """Return whether this asks for the schema of an id or GUID."""
+    """Return whether this asks for the schema of an id or GUID, or for owners that need not be current."""
+    if request.path[:1] == (OWNERS,):
+        return "current" not in request.query and not {"latest", "-1"} & set(request.path[-1:])
     _, path = split_path(request.path)
     return path[:2] in (("schemas", "ids"), ("schemas", "guids")) and path[3:] in ((), ("schema",))

@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 
 from msgspec import structs, to_builtins
 
-from ottla.protocol.schemas import DEFAULT_CONTEXT, context_of, in_context, without_context
+from ottla.protocol.schemas import DEFAULT_CONTEXT, OWNERS, SchemasRequest, context_of, in_context, without_context
 from ottla.schemas.formats import KINDS
 
 from .kept import AnyVersion, KeptVersion
 from .records import Record
 from .refusals import Refusal
-from .requests import Asked, version_number
+from .requests import Asked, asked_in, version_number
 from .table import SchemaTable
 
 LISTED_MAX = 1_000
@@ -35,15 +35,17 @@ def read(table: SchemaTable, asked: Asked) -> Answer | None:
     deleted = asked.flag("deleted")
     match asked.method, *asked.path:
         case "GET", "subjects":
-            return Answer(_part(asked, _with_prefix(asked, _subjects(table, asked))))
+            return Answer(page_of(asked, _with_prefix(asked, _subjects(table, asked))))
         case "GET", "subjects", subject, "versions":
             only = _deleted_only(asked)
             found = existing(table, subject, deleted=deleted or only)
-            return Answer(_part(asked, [version.version for version in found if version.deleted or not only]))
+            return Answer(page_of(asked, [version.version for version in found if version.deleted or not only]))
         case "GET", "subjects", subject, "versions", number, *rest if rest in ([], ["schema"], ["referencedby"]):
             version = version_at(table, subject, number, deleted=deleted)
             if rest == ["referencedby"]:
-                return Answer(_part(asked, sorted({each.id for each in table.referring_to(subject, version.version)})))
+                return Answer(
+                    page_of(asked, sorted({each.id for each in table.referring_to(subject, version.version)}))
+                )
             return Answer(version.schema if rest else shown(version), shown=version)
         case "GET", "subjects", subject, "metadata":
             version = _with_properties(table, subject, asked)
@@ -56,11 +58,28 @@ def read(table: SchemaTable, asked: Asked) -> Answer | None:
             return _by_id(table, number, rest, asked)
         case "GET", "schemas", "guids", guid, *rest if rest in ([], ["ids"]):
             return _by_guid(table, guid, rest)
+        case "GET", first, *rest if first == OWNERS:
+            return _owners(table, asked_in(SchemasRequest("GET", tuple(rest), dict(asked.query), b"")))
         case "GET", "contexts":
-            return Answer(_part(asked, table.contexts()))
+            return Answer(page_of(asked, table.contexts()))
         case "GET", "associations", *_:
             return Answer([])
     return None
+
+
+def _owners(table: SchemaTable, asked: Asked) -> Answer | None:
+    """List the owners of the schema that a request asks for. Raises Refusal."""
+    match asked.path:
+        case "subjects", subject, "versions", number:
+            deleted = asked.flag("deleted") or version_number(number) is not None
+            versions = [version_at(table, subject, number, deleted=deleted)]
+        case "schemas", "ids", number:
+            versions = _with_id(table, number, asked)
+        case "schemas", "guids", guid:
+            versions = _with_guid(table, guid)[1]
+        case _:
+            return None
+    return Answer(table.owners(versions))
 
 
 def shown(version: AnyVersion) -> dict[str, Any]:
@@ -124,7 +143,8 @@ def _with_prefix(asked: Asked, subjects: Iterable[str]) -> list[str]:
     return [subject for subject in subjects if context_of(subject) == context and subject.startswith(prefix)]
 
 
-def _part(asked: Asked, found: Sequence[Any]) -> list[Any]:
+def page_of(asked: Asked, found: Sequence[Any]) -> list[Any]:
+    """Return the part of a list that the parameters ``offset`` and ``limit`` select."""
     begin, limit = max(0, asked.number("offset", 0)), asked.number("limit", -1)
     return list(found[begin:] if limit < 0 else found[begin : begin + limit])
 
@@ -134,7 +154,7 @@ def _all(table: SchemaTable, asked: Asked) -> list[Any]:
     for subject in _with_prefix(asked, table.subjects(deleted=asked.flag("deleted"))):
         versions = table.versions(subject, deleted=asked.flag("deleted"))
         found += versions[-1:] if asked.flag("latestOnly") else versions
-    return [shown(version) for version in _part(asked, found)[:LISTED_MAX]]
+    return [shown(version) for version in page_of(asked, found)[:LISTED_MAX]]
 
 
 def _with_properties(table: SchemaTable, subject: str, asked: Asked) -> KeptVersion:
@@ -145,21 +165,27 @@ def _with_properties(table: SchemaTable, subject: str, asked: Asked) -> KeptVers
     raise Refusal(40403, f"no version of {subject[:200]} has these properties in its metadata")
 
 
-def _by_id(table: SchemaTable, text: str, rest: list[str], asked: Asked) -> Answer:
+def _with_id(table: SchemaTable, text: str, asked: Asked) -> list[KeptVersion]:
     number = int(text) if text.isascii() and text.isdecimal() and len(text) < 11 else 0
     found = table.with_id(asked.context, number)
     if not found:
         raise Refusal(40403, f"no schema has the id {text[:20]}")
+    return found
+
+
+def _by_id(table: SchemaTable, text: str, rest: list[str], asked: Asked) -> Answer:
+    found = _with_id(table, text, asked)
     if rest in ([], ["schema"]):
         return Answer(found[0].schema if rest else _content(found[0]), shown=found[0])
     only = asked.query["subject"] if without_context(asked.query.get("subject", "")) else None
     seen = [each for each in found if (asked.flag("deleted") or not each.deleted) and only in (None, each.subject)]
     if rest == ["subjects"]:
-        return Answer(_part(asked, sorted({version.subject for version in seen})))
-    return Answer(_part(asked, [{"subject": each.subject, "version": each.version} for each in seen]))
+        return Answer(page_of(asked, sorted({version.subject for version in seen})))
+    return Answer(page_of(asked, [{"subject": each.subject, "version": each.version} for each in seen]))
 
 
-def _by_guid(table: SchemaTable, text: str, rest: list[str]) -> Answer:
+def _with_guid(table: SchemaTable, text: str) -> tuple[dict[str, int], list[KeptVersion]]:
+    """Return the ids of a GUID by context, and its versions. Raises Refusal."""
     try:
         ids = table.ids_of(base64.b64encode(uuid.UUID(text).bytes).decode())
     except ValueError:
@@ -167,6 +193,11 @@ def _by_guid(table: SchemaTable, text: str, rest: list[str]) -> Answer:
     found = [version for context, number in ids.items() for version in table.with_id(context, number)]
     if not found:
         raise Refusal(40403, f"no schema has the GUID {text[:40]}")
+    return ids, found
+
+
+def _by_guid(table: SchemaTable, text: str, rest: list[str]) -> Answer:
+    ids, found = _with_guid(table, text)
     if rest:
         return Answer([{"context": context, "id": number} for context, number in sorted(ids.items())])
     return Answer(_content(found[0]), shown=found[0])

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from msgspec import structs
 
-from ottla.protocol.schemas import DEFAULT_CONTEXT, context_of, in_context
+from ottla.protocol.schemas import DEFAULT_CONTEXT, Owner, context_of, in_context
 from ottla.schemas.levels import DEFAULT
 from ottla.schemas.model import Other
 
@@ -134,6 +134,18 @@ class SchemaTable:
     def referring_to(self, subject: str, version: int) -> list[KeptVersion]:
         """Return the versions that use this one and exist."""
         return [each for each in self._all_at(self._users.get((subject, version), ())) if not each.deleted]
+
+    def owners(self, versions: Iterable[KeptVersion]) -> list[Owner]:
+        """Return the subjects of these versions, and of all that refer to them. Deleted versions count."""
+        own = {(version.subject, version.version) for version in versions}
+        referring: set[Place] = set()
+        pending = list(own)
+        while pending:
+            new = self._users.get(pending.pop(), set()) - referring
+            referring |= new
+            pending += new
+        places = ((place, refers) for refers, found in ((False, own), (True, referring)) for place in found)
+        return sorted({Owner(place[0], refers, bool(self._users.get(place))) for place, refers in places})
 
     def _all_at(self, places: Iterable[Place]) -> list[KeptVersion]:
         return [self._subjects[subject][number] for subject, number in sorted(places)]

@@ -71,9 +71,15 @@ class Access:
         resource_type: ResourceType,
         roles: frozenset[str] = NO_ROLES,
     ) -> bool:
-        """Return whether there is an entry that lets the principal do this with some resource of the type."""
-        return not self.is_on or any(
-            self.may(principal, host, operation, resource_type, entry.name, roles)
+        """Return whether the principal may do this with some resource of the type."""
+        return not self.is_on or self.allows_with_any(principal, host, operation, resource_type, roles)
+
+    def allows_with_any(
+        self, principal: str, host: str, operation: Operation, resource_type: ResourceType, roles: frozenset[str]
+    ) -> bool:
+        """Return whether there is an entry that lets the principal do this with some resource, in any mode."""
+        return any(
+            self.allows(principal, host, operation, resource_type, entry.name, roles)
             for entry in self._security().acls
             if entry.permission == "allow" and entry.resource_type == resource_type
         )

@@ -133,6 +133,12 @@ class Caller:
             return not self._access.is_on
         return self._access.allows(self.principal, host, operation, resource_type, name, self.roles)
 
+    def is_allowed_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
+        """Return whether the ACLs allow this with some resource of the type, as in ``is_allowed``."""
+        return self.is_allowed(operation, resource_type, "*", self.host) or self._access.allows_with_any(
+            self.principal, self.host, operation, resource_type, self.roles
+        )
+
     def may_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
         """Return whether the caller may do this with some resource of the type."""
         return not self.is_checked or self._access.may_with_any(

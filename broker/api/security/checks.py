@@ -28,6 +28,7 @@ from ottla.protocol.records import (
     Response,
     TopicMetadata,
 )
+from ottla.protocol.schemas import SchemasRequest
 from ottla.protocol.security.logins import AddTokenRequest
 from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import SecurityRequest
@@ -39,6 +40,7 @@ from ottla.raft.metadata.security.state import Operation, ResourceType
 from ...replication.replica import Refused
 from ...security.caller import Caller
 from .permissions import PERMISSIONS, Need, Shown, is_change
+from .schema_access import SchemaAccess
 
 Answer = tuple[Response, Sequence[Content]]
 Begin = Callable[[Request, memoryview], Awaitable[Answer]]
@@ -82,6 +84,11 @@ class Checks:
         """Whether the client needs permissions now."""
         return self.caller.is_checked
 
+    def answers(self, request: Request) -> bool:
+        """Return whether the request must go through ``begin``. For schemas, even a trial needs to ask the registry."""
+        mode = self.caller.mode
+        return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest))
+
     def try_out(self, request: Request) -> None:
         """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is answered in full."""
         if type(request) in _OF_ADMINISTRATORS or (isinstance(request, MetadataRequest) and request.topics == ()):
@@ -99,6 +106,8 @@ class Checks:
                     may = self.caller.is_permitted("describe", "topic", name)
                     if may and request.allow_auto_create and name not in self._image().topics:
                         self.caller.is_permitted("create", "topic", name, or_cluster=True)
+            case SchemasRequest():
+                pass  # see ``answers``
             case _:
                 with suppress(Refused):  # of an unknown topic id
                     self._require(request)
@@ -120,6 +129,9 @@ class Checks:
                 return await self._fetch(request)
             if isinstance(request, MetadataRequest):
                 return await self._metadata(request), []
+            if isinstance(request, SchemasRequest):
+                access = SchemaAccess(self.caller, self._ask, self._image)
+                return await access.answer(request, partial(self._require, request)), []
             self._require(request)
             if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
                 request = self._without_hidden_matches(request, request.subscribed_topic_regex)
@@ -131,6 +143,9 @@ class Checks:
         except Refused as refused:
             return ErrorResponse(refused.error, str(refused)), []
         return self._visible(request, response), parts
+
+    async def _ask(self, request: Request) -> Response:
+        return (await self._begin(request, NOTHING))[0]
 
     def _is_own(self, request: AddTokenRequest) -> bool:
         """Return whether users ask for a token of their own. That needs the password: no token makes another one."""

@@ -143,7 +143,7 @@ def _made_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
     return {topic.name for part in parts for topic in part.internal_topics} - image.topics.keys()
 
 
-def _schema_topic(subject: str) -> str:
+def schema_topic(subject: str) -> str:
     """Return the topic whose records have a subject's schemas, or that of the registry. The context does not matter."""
     subject = schemas.without_context(subject)
     for ending in ("-value", "-key"):
@@ -163,21 +163,21 @@ def _subject(path: tuple[str, ...]) -> str:
 def _registered(request: Any, image: MetadataImage) -> Iterable[str]:
     _, path = schemas.split_path(request.path)
     is_new = request.method == "POST" and path[:1] == ("subjects",) and path[2:] == ("versions",)
-    return (_schema_topic(_subject(path)),) if is_new else ()
+    return (schema_topic(_subject(path)),) if is_new else ()
 
 
 def _registry_altered(request: Any, image: MetadataImage) -> Iterable[str]:
     return ("__schemas",) if request.method not in ("GET", "POST") else ()
 
 
-_OPEN_SCHEMAS = (("schemas", "ids"), ("schemas", "guids"), ("schemas", "types"))
+_WITHOUT_SUBJECT = (("schemas", "ids"), ("schemas", "guids"), ("schemas", "types"))
 
 
 def _schemas_read(request: Any, image: MetadataImage) -> Iterable[str]:
-    """Return the topic of a subject, or that of the registry for lists. Every user may know the meaning of an id."""
+    """Return the topic of a subject, or that of the registry for lists. ``schema_access`` decides about ids."""
     _, path = schemas.split_path(request.path)
-    is_open = path[:1] == ("associations",) or path[:2] in _OPEN_SCHEMAS
-    return () if is_open else (_schema_topic(_subject(path)),)
+    is_open = path[:1] == ("associations",) or path[:2] in _WITHOUT_SUBJECT
+    return () if is_open else (schema_topic(_subject(path)),)
 
 
 _READ_GROUP = Need("read", "group", _field("group_id"))
@@ -335,4 +335,4 @@ _CHANGES = frozenset(
 
 def is_change(request: object) -> bool:
     """Return whether a request changes something, so that it runs to its end even if it loses its permission."""
-    return request.method != "GET" if isinstance(request, schemas.SchemasRequest) else type(request) in _CHANGES
+    return type(request) in _CHANGES

@@ -234,6 +234,5 @@ def test_who_may_write_to_a_topic_may_register_its_schemas_in_any_context() -> N
         for before in ((), ("contexts", ".x")):
             assert not is_denied("POST", *before, "subjects", subject, "versions")
             assert is_denied("DELETE", *before, "subjects", subject)
-    assert not is_denied("GET", "schemas", "guids", "1")
     for path in (("subjects", "secret-value"), ("contexts", ".x", "subjects", "secret-value"), ("subjects", "orders")):
         assert is_denied("POST", *path, "versions")

@@ -1,0 +1,218 @@
+"""Hides schemas from users who may use no topic or subject with them.
+
+The table of permissions covers requests that name a subject. But consumers ask for a schema by its id, and then for
+the versions that it refers to. Such a request is allowed if one of the schema's *owners* is: a subject that has the
+schema, or one whose schema refers to it, also through others. A hidden id looks like one that does not exist.
+
+| owner | who may use it |
+|---|---|
+| ``TOPIC-value``, ``TOPIC-key``, or ``TOPIC-RECORD`` of a topic that exists | whoever may describe the topic |
+| any other subject to which no schema refers | whoever may read some topic |
+| all | whoever may describe ``__schemas`` |
+
+The second row is for subjects that are named after records: nothing says in which topics they are used. A new schema
+may only refer to versions that its author may see, since otherwise a reference would reveal any schema.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_fields import SCHEMA_TOPIC
+from ottla.protocol.records import Response
+from ottla.protocol.schemas import (
+    OWNERS,
+    Owner,
+    SchemasRequest,
+    SchemasResponse,
+    context_of,
+    in_context,
+    split_path,
+    without_context,
+)
+from ottla.protocol.security.refusals import refusal_text
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.levels import level_to_use
+
+from ...replication.replica import Refused
+from ...security.caller import Caller
+from .permissions import schema_topic
+
+LEVEL = 3
+"""From this level on, every node that leads the registry knows the request for owners."""
+REFERENCES_MAX = 1_000
+"""Limit of the references that are looked up for one request, because the caller may not describe their subjects."""
+NO_SCHEMA = 40403
+
+
+class _Unavailable(Exception):
+    """The registry did not answer a look-up. Its response goes to the client."""
+
+    def __init__(self, response: Response) -> None:
+        super().__init__()
+        self.response = response
+
+
+def is_version_read(request: SchemasRequest) -> bool:
+    """Return whether this asks for one version of a subject, as a client does that follows a reference."""
+    path = split_path(request.path)[1]
+    is_version = len(path) >= 4 and (path[0], path[2]) == ("subjects", "versions")
+    return request.method == "GET" and is_version and path[4:] in ((), ("schema",))
+
+
+class SchemaAccess:
+    """Answers one client's requests to the registry. ``ask`` answers without any check."""
+
+    def __init__(
+        self, caller: Caller, ask: Callable[[SchemasRequest], Awaitable[Response]], image: Callable[[], MetadataImage]
+    ) -> None:
+        self._caller = caller
+        self._ask = ask
+        self._image = image
+
+    async def answer(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
+        """Answer a request. ``require`` applies the table of permissions. Raises Refused."""
+        path = split_path(request.path)[1]
+        try:
+            if request.method == "GET" and path[:2] in (("schemas", "ids"), ("schemas", "guids")) and len(path) > 2:
+                return await self._by_id(request, path)
+            if is_version_read(request) and not self._describes(schema_topic(path[1])):
+                return await self._referenced(request, require)
+            require()
+            if request.method == "POST":
+                await self._check_references(request)
+        except _Unavailable as unavailable:
+            return unavailable.response
+        if request.method != "GET":
+            return await self._ask(request)
+        with self._caller.while_authorized(require):
+            return await self._ask(request)
+
+    # --- requests ----------------------------------------------------------------------------------------------------
+
+    async def _by_id(self, request: SchemasRequest, path: tuple[str, ...]) -> Response:
+        lists_subjects = path[3:] in (("subjects",), ("versions",))
+        if self._describes(SCHEMA_TOPIC) or (lists_subjects and not self._caller.is_checked):
+            with self._caller.while_authorized(lambda: self._require(SCHEMA_TOPIC)):
+                return await self._ask(request)
+        query = {name: value for name, value in request.query.items() if name not in ("offset", "limit")}
+        response = await self._ask(replace(request, query=query))
+        schema = replace(request, path=request.path[: len(request.path) - len(path) + 3])
+        owners, is_visible = await self._find(schema, self._may_use)
+        if owners and not is_visible:  # for the audit log, and in mode trial for the list of refusals
+            is_visible = self._caller.is_permitted(
+                "describe", "topic", self._topic_of(owners[0].subject) or SCHEMA_TOPIC
+            )
+        if not is_visible and (owners or self._caller.is_checked):
+            what = "id" if path[1] == "ids" else "GUID"
+            missing = {"error_code": NO_SCHEMA, "message": f"no schema has the {what} {path[2][:40]}", "hint": ""}
+            return SchemasResponse(404, msgspec.json.encode(missing))
+        if not lists_subjects or not isinstance(response, SchemasResponse) or response.status != 200:
+            return response
+        from ...schemas.reading import page_of  # the registry is loaded at its first use
+        from ...schemas.requests import asked_in
+
+        shared = {owner.subject for owner in owners if self._may_use(owner)}
+        listed = [
+            each
+            for each in msgspec.json.decode(response.body)
+            if (subject := each if isinstance(each, str) else each["subject"]) in shared or self._owns(subject)
+        ]
+        return SchemasResponse(200, msgspec.json.encode(page_of(asked_in(request), listed)))
+
+    async def _referenced(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
+        """Return a version of a subject that the caller may not describe, if a visible schema refers to it."""
+        response = await self._ask(request)
+        version = replace(request, path=request.path[:-1]) if len(split_path(request.path)[1]) > 4 else request
+        if not (await self._find(version, lambda owner: owner.refers and self._may_use(owner)))[1]:
+            require()
+        return response
+
+    async def _check_references(self, request: SchemasRequest) -> None:
+        """Raise Refused if the schema in the request refers to a version that the caller may not see."""
+        if self._describes(SCHEMA_TOPIC):
+            return
+        from ...schemas.refusals import Refusal
+        from ...schemas.requests import asked_in, given_in
+
+        asked = asked_in(request)
+        try:
+            references = given_in(asked).references or ()
+        except Refusal:  # the registry refuses it for the same reason
+            return
+        context = context_of("".join(asked.path[2:3] if asked.path[:1] == ("compatibility",) else asked.path[1:2]))
+        versions = {(in_context(context, each.subject), each.version) for each in references}
+        foreign = sorted((subject, number) for subject, number in versions if not self._owns(subject))
+        for index, (subject, number) in enumerate(foreign):
+            version = SchemasRequest("GET", ("subjects", subject, "versions", str(number)), {}, b"")
+            if index >= REFERENCES_MAX or not (await self._find(version, self._may_use))[1]:
+                self._require(schema_topic(subject))
+
+    # --- owners ------------------------------------------------------------------------------------------------------
+
+    async def _find(self, schema: SchemasRequest, fits: Callable[[Owner], bool]) -> tuple[list[Owner], bool]:
+        """Return the owners of the schema that a request asks for, and whether one fits. Raises _Unavailable.
+
+        Nodes cache owners. So before a refusal, the registry's leader is asked for the current ones.
+        """
+        if level_to_use(self._image()) < LEVEL:
+            owners = await self._direct_owners(schema)
+            return owners, any(map(fits, owners))
+        query = {name: value for name, value in schema.query.items() if name in ("subject", "deleted")}
+        for asked in (query, {**query, "current": "true"}):
+            found = await self._list(SchemasRequest("GET", (OWNERS, *schema.path), asked, b""))
+            owners = msgspec.convert(found, list[Owner])
+            if any(map(fits, owners)):
+                return owners, True
+        return owners, False
+
+    async def _direct_owners(self, schema: SchemasRequest) -> list[Owner]:
+        """Return the subjects that have the schema, with the requests that earlier releases know."""
+        context, path = split_path(schema.path)
+        if path[0] == "subjects":
+            return [Owner(in_context(context, path[1]))]
+        context = context_of(in_context(context, schema.query.get("subject", "")))
+        ids: Iterable[Any] = [{"context": context, "id": path[2]}]
+        if path[1] == "guids":
+            ids = await self._list(SchemasRequest("GET", (*path, "ids"), {}, b""))
+        owners = []
+        for each in ids:
+            of_id = ("contexts", each["context"], "schemas", "ids", str(each["id"]), "subjects")
+            owners += map(Owner, await self._list(SchemasRequest("GET", of_id, {"deleted": "true"}, b"")))
+        return owners
+
+    async def _list(self, request: SchemasRequest) -> list[Any]:
+        """Return the list that the registry answers, which is empty for what does not exist. Raises _Unavailable."""
+        response = await self._ask(request)
+        if not isinstance(response, SchemasResponse) or response.status >= 500:
+            raise _Unavailable(response)
+        return msgspec.json.decode(response.body, type=list) if response.status == 200 else []
+
+    # --- permissions -------------------------------------------------------------------------------------------------
+
+    def _may_use(self, owner: Owner) -> bool:
+        if self._topic_of(owner.subject) is not None:
+            return self._owns(owner.subject)
+        return not owner.is_referenced and self._caller.is_allowed_with_any("read", "topic")
+
+    def _owns(self, subject: str) -> bool:
+        """Return whether the subject belongs to a topic that the caller may describe."""
+        return self._describes(self._topic_of(subject) or SCHEMA_TOPIC)
+
+    def _topic_of(self, subject: str) -> str | None:
+        if (topic := schema_topic(subject)) != SCHEMA_TOPIC:
+            return topic
+        topic = without_context(subject).rpartition("-")[0]
+        return topic if topic in self._image().topics else None
+
+    def _describes(self, topic: str) -> bool:
+        """Return whether the ACLs let the caller describe a topic. In mode ``trial``, they decide what is noted."""
+        return self._caller.is_allowed("describe", "topic", topic, self._caller.host)
+
+    def _require(self, topic: str) -> None:
+        if not self._caller.is_permitted("describe", "topic", topic):
+            why = refusal_text(self._caller.principal, "describe", "topic", topic)
+            raise Refused(ErrorCode.TOPIC_AUTHORIZATION_FAILED, why)
