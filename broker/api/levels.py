@@ -57,7 +57,7 @@ class LevelsApi:
         path = self._directory / f"metadata-at-level-{image.feature_level}.snapshot"
         data = await self._encoded(image)
         try:
-            await self._run_blocking(lambda: write_atomically(self._storage, path, data, private=True))
+            await self._run_blocking(lambda: write_atomically(self._storage, path, data))
         except OSError as error:
             raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} cannot be written: {error.strerror}") from error
         return MetadataSaved(str(path), image.index)

@@ -89,9 +89,9 @@ class Directory:
         self._written.add(path.parent)
 
     def _write(self, path: Path, parts: Sequence[Buffer]) -> None:
-        for folder, mode in ((self._path, 0o777), (path.parent, 0o700)):
+        for folder in (self._path, path.parent):
             try:
-                folder.mkdir(mode, parents=True, exist_ok=True)
+                folder.mkdir(0o700, parents=True, exist_ok=True)
             except OSError as error:
                 why = "Not a directory" if isinstance(error, FileExistsError) else error.strerror
                 message = f"the directory {folder} cannot be made: {why}."

@@ -51,7 +51,7 @@ class DevNodes:
         if node.alive:
             return
         data = self.directory / f"n{number}"
-        data.mkdir(parents=True, exist_ok=True)
+        data.mkdir(0o700, parents=True, exist_ok=True)
         with self.log_path(number).open("ab") as log:
             child = subprocess.Popen(
                 _command(node, data, state.join, self.directory / SECRET if state.is_secure else None),

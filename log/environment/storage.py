@@ -75,10 +75,10 @@ class File(Protocol):
 class Storage(Protocol):
     """A tree of files."""
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> File:
+    def open(self, path: Path, *, create: bool = False) -> File:
         """Open a file for reading and appending. Raises FileNotFoundError unless ``create`` is true.
 
-        Other users of the machine cannot read a file that is created as ``private``.
+        Other users of the machine cannot read a new file.
         """
         ...
 
@@ -97,7 +97,7 @@ class Storage(Protocol):
     def mkdir(self, path: Path, *, private: bool = False) -> None:
         """Create a directory and its parents. An existing one is no error.
 
-        Other users of the machine cannot open a ``private`` directory.
+        Other users of the machine cannot open a new directory, and with ``private`` neither one that exists.
         """
         ...
 
@@ -269,10 +269,10 @@ def _write_groups(parts: Sequence[Buffer]) -> Iterator[list[memoryview]]:
 class SystemStorage:
     """Files of the operating system."""
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> SystemFile:
+    def open(self, path: Path, *, create: bool = False) -> SystemFile:
         """See Storage.open."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return SystemFile(os.open(path, flags, 0o600 if private else 0o644))
+        return SystemFile(os.open(path, flags, 0o600))
 
     def read_bytes(self, path: Path) -> bytes:
         """See Storage.read_bytes."""
@@ -288,7 +288,7 @@ class SystemStorage:
 
     def mkdir(self, path: Path, *, private: bool = False) -> None:
         """See Storage.mkdir."""
-        path.mkdir(parents=True, exist_ok=True)
+        path.mkdir(0o700, parents=True, exist_ok=True)
         if private:
             with contextlib.suppress(PermissionError):  # the directory of another user may be writable, too
                 path.chmod(0o700)
@@ -336,7 +336,7 @@ class SystemStorage:
     @contextlib.contextmanager
     def lock(self, path: Path) -> Iterator[None]:
         """See Storage.lock."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

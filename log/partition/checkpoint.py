@@ -36,7 +36,7 @@ CRC_ENTRY = ". 0 "
 TOPIC_ID_LENGTH = 22
 
 
-def write_atomically(storage: Storage, path: Path, data: bytes, *, durable: bool = True, private: bool = False) -> None:
+def write_atomically(storage: Storage, path: Path, data: bytes, *, durable: bool = True) -> None:
     """Replace the content of ``path`` by ``data``. After an OSError the old content is still there.
 
     ``durable`` waits for two syncs. Without it a power failure may leave the file torn, so use that only for files that
@@ -44,7 +44,7 @@ def write_atomically(storage: Storage, path: Path, data: bytes, *, durable: bool
     """
     temporary = path.with_name(path.name + ".tmp")
     storage.remove(temporary)
-    file = storage.open(temporary, create=True, private=private)
+    file = storage.open(temporary, create=True)
     try:
         file.append(data)
         if durable:

@@ -61,7 +61,8 @@ async def fetch_copy(
         ) as response:
             if response.status != 200:
                 return False
-            to.parent.mkdir(exist_ok=True)
+            to.parent.mkdir(0o700, exist_ok=True)
+            to.touch(0o600)
             with to.open("wb") as target:
                 async for chunk in response.content.iter_any():
                     await asyncio.to_thread(target.write, chunk)

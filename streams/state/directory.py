@@ -30,7 +30,7 @@ def store_files(directory: Path, memory: Memory, now_ms: Callable[[], int]) -> I
     """
     seal = directory / SEAL
     with usable(directory):
-        directory.mkdir(exist_ok=True)
+        directory.mkdir(0o700, exist_ok=True)
         boot = BOOT.read_text().strip()
         is_intact = seal.exists() and seal.read_text() in ("", boot)
         for file in directory.rglob("*.sqlite*"):
@@ -58,6 +58,7 @@ def copies(directory: Path) -> dict[tuple[str, int], float]:
 
 
 def _write(file: Path, text: str) -> None:
+    file.touch(0o600)
     file.write_text(text)
     _sync(file)
     _sync(file.parent)

@@ -26,7 +26,7 @@ def worker_identity(directory: Path, app: str) -> Iterator[Identity]:
     """Claim the first identity in a directory that no running worker uses. Raises OTTLA-DATA-UNUSABLE."""
     home = directory / quote(app, safe="")
     with usable(home):
-        home.mkdir(parents=True, exist_ok=True)
+        home.mkdir(0o700, parents=True, exist_ok=True)
         number, file = next((number, file) for number in count(1) if (file := _claimed(home / f"worker-{number}")))
     with file:
         with usable(home):
@@ -41,6 +41,7 @@ def worker_identity(directory: Path, app: str) -> Iterator[Identity]:
 
 def _claimed(path: Path) -> IO[str] | None:
     """Return a file that is locked until it is closed, or None if another worker has locked it."""
+    path.touch(0o600)
     file = path.open("a+")
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -58,7 +58,7 @@ class TaskFile:
         """See Storage.open."""
         self.close()
         try:
-            self.path.parent.mkdir(exist_ok=True)
+            self.path.parent.mkdir(0o700, exist_ok=True)
             try:
                 self._db = self._connected()
             except sqlite3.Error:
@@ -70,6 +70,8 @@ class TaskFile:
         self._memory.files.add(self)
 
     def _connected(self) -> sqlite3.Connection:
+        if not self.path.exists():
+            self.path.touch(0o600)  # SQLite gives its other files the same mode
         db = sqlite3.connect(self.path, timeout=0, isolation_level=None)
         try:
             for pragma in PRAGMAS:

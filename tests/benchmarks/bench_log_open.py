@@ -50,7 +50,7 @@ class HollowFile(CountingFile):
 class CountingStorage(SystemStorage):
     kind: type[SystemFile] = CountingFile
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> SystemFile:
+    def open(self, path: Path, *, create: bool = False) -> SystemFile:
         return self.kind(os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o644))
 
 

@@ -32,7 +32,7 @@ class SlowFile(SystemFile):
 class SlowStorage(SystemStorage):
     """The system's storage with slow files."""
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> SlowFile:
+    def open(self, path: Path, *, create: bool = False) -> SlowFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         return SlowFile(os.open(path, flags, 0o644))
 

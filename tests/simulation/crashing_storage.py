@@ -338,7 +338,7 @@ class CrashingStorage:
 
     # The Storage protocol
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> CrashingFile:
+    def open(self, path: Path, *, create: bool = False) -> CrashingFile:
         self._check_alive()
         if self._broken:
             self._fault("open", path)

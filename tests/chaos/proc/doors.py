@@ -120,6 +120,6 @@ class DooredStorage(SystemStorage):
     def __init__(self, doors: Doors) -> None:
         DooredFile.doors = doors
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> DooredFile:
+    def open(self, path: Path, *, create: bool = False) -> DooredFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         return DooredFile(os.open(path, flags, 0o644), vital=path.suffix in VITAL)

@@ -360,7 +360,7 @@ class CountingStorage(CrashingStorage):
         super().__init__()
         self.reads: dict[str, int] = {}
 
-    def open(self, path: Path, *, create: bool = False, private: bool = False) -> CrashingFile:
+    def open(self, path: Path, *, create: bool = False) -> CrashingFile:
         file = super().open(path, create=create)
         read = file.read
 
