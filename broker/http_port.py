@@ -149,6 +149,7 @@ class HttpDoor:
         app.router.add_get("/health/ready", self._ready)
         app.router.add_get("/health/settled", self._settled)
         app.router.add_get("/v1/session", self._session)
+        app.router.add_post("/v1/session", self._entrance.open_session)
         app.router.add_get("/metrics", self._scrape)
         app.router.add_get("/metrics/kafka", self._scrape_kafka)
         app.router.add_get("/metrics/clients", self._scrape_clients)

@@ -367,7 +367,14 @@ class Node:
         )
         self.metrics.add_gauges(report)
         self.metrics.registry.register(ClusterState(report.view, self.version))
-        self.metrics.registry.register(RunningOut(self._certificate_expires_ms, report.directories, self.clock))
+        self.metrics.registry.register(
+            RunningOut(
+                self._certificate_expires_ms,
+                report.directories,
+                self.clock,
+                lambda: parts.manager.image.security.tokens,
+            )
+        )
         return parts
 
     def _serve(self, parts: Parts, run: RunRegistration) -> None:

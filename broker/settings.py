@@ -48,6 +48,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     oauth_super: bool = False  # such a token can also log in a super user
     log_level: str = "info"
     request_slow_ms: Annotated[int, msgspec.Meta(ge=0, le=86_400_000)] = 1_000  # slower requests are logged; 0: none
+    password_length_min: Annotated[int, msgspec.Meta(ge=1, le=64)] = 8  # of new passwords
     audit_data: bool = False  # the audit log also has the users that read and write topics
 
     auto_create_topics_enable: bool = True

@@ -50,10 +50,12 @@ def with_client(
     *,
     is_removal: bool = False,
     secret_file: Path | None = None,
+    login: tuple[str, str] | None = None,
 ) -> T:
     """Run ``work`` with a connected client, and close the client. Raises ConnectFailed if no node answers.
 
-    With the cluster's secret in ``secret_file``, the client may do everything.
+    With the cluster's secret in ``secret_file``, the client may do everything. ``login`` has a user and a password that
+    replace the command's own login.
 
     The hints of errors name commands and options instead of the SDK's methods. With ``is_removal``, the hint for a
     missing topic does not suggest to create it.
@@ -62,7 +64,7 @@ def with_client(
     async def run() -> T:
         from ottla.client.client import connect
 
-        user, password = (None, None) if secret_file is None else _owner(secret_file)
+        user, password = (login or (None, None)) if secret_file is None else _owner(secret_file)
         async with connect(servers, user=user, password=password) as client:
             return await work(client)
 

@@ -2,6 +2,7 @@
 
 import gzip
 import hashlib
+from base64 import b64encode
 from collections.abc import Awaitable, Callable
 from importlib.resources import files
 from importlib.resources.abc import Traversable
@@ -12,10 +13,16 @@ from aiohttp import web
 T = TypeVar("T")
 RunBlocking = Callable[[Callable[[], T]], Awaitable[T]]
 
+ADD_SLASH = (
+    b"if (!location.pathname.endsWith('/')) "
+    b"location.replace(location.origin + location.pathname + '/' + location.search + location.hash);"
+)
+"""A proxy that strips the prefix /ottla also passes on /ottla without a slash, where relative addresses miss the
+prefix. The node cannot see this, and the page could not load a file that repairs it. So this script is inline."""
 POLICY = "; ".join(
     [
         "default-src 'none'",
-        "script-src 'self'",
+        f"script-src 'self' 'sha256-{b64encode(hashlib.sha256(ADD_SLASH).digest()).decode()}'",
         "style-src 'self'",
         "img-src 'self'",
         "connect-src 'self'",
@@ -74,7 +81,7 @@ class ConsolePages:
         if not self._files:
             found = await self._run_blocking(_read)
             self._version = version_of(found)
-            index = found[INDEX].content.replace(b"HASH", self._version.encode())
+            index = found[INDEX].content.replace(b"HASH", self._version.encode()).replace(b"SLASH", ADD_SLASH)
             found[INDEX] = _File(index, gzip.compress(index), TYPES["html"])
             self._files = found
 

@@ -380,6 +380,7 @@ class Parts(QuorumParts):
             trial=self._security_log.trial,
             certificates=self._doors.certificates,
             without_tls=self._nodes_without_tls,
+            password_length_min=self._settings.password_length_min,
         )
 
     async def _nodes_without_tls(self) -> list[str]:

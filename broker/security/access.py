@@ -59,6 +59,11 @@ class Access:
         """Whether clients must log in and need permissions."""
         return self._security().is_on
 
+    @property
+    def needs_tls(self) -> bool:
+        """Whether clients on other machines need TLS."""
+        return self._security().needs_tls
+
     def is_exposed(self, host: str, *, has_tls: bool) -> bool:
         """Return whether a connection from this IP address must be refused, because others could read it."""
         return self._security().needs_tls and not is_private(host, has_tls=has_tls)

@@ -38,6 +38,12 @@ class Login(NamedTuple):
     expires_at_ms: int | None = None
     roles: frozenset[str] = NO_ROLES
     may_be_super: bool = True  # False: the login is not valid for a super user
+    is_console: bool = False  # with a token of the console, which proves less than the password
+
+    @property
+    def by_password(self) -> bool:
+        """Whether the client has just shown that it knows the user's password."""
+        return self.token is None and not self.is_console and self.version not in (CERTIFIED, ISSUED)
 
     @property
     def principal(self) -> str:

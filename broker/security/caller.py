@@ -71,6 +71,11 @@ class Caller:
         return not self.is_node and self._access.is_on
 
     @property
+    def cluster_needs_tls(self) -> bool:
+        """Whether the cluster refuses plain text from other machines."""
+        return self._access.needs_tls
+
+    @property
     def must_log_in(self) -> bool:
         """Whether the caller gets nothing because it has not logged in."""
         return self.is_checked and self.principal == ANONYMOUS

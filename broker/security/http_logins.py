@@ -24,7 +24,7 @@ from .plain import Passwords, read_plain
 from .scram import ScramExchange
 from .secret_owner import AccountsAndOwner
 from .security_log import SecurityLog
-from .session_tokens import PREFIX, SessionTokens
+from .session_tokens import SessionTokens
 
 CHALLENGE_MS = 30_000
 """A client must answer a challenge within this time."""
@@ -73,6 +73,7 @@ class HttpLogins:
         self._issued = issued
         self._tokens = Tokens(self._accounts, clock.now_ms, issued)
         self._sessions = SessionTokens(self._accounts, hmac.digest(key, b"tokens", "sha256"))
+        self._of_console = SessionTokens(self._accounts, hmac.digest(key, b"console", "sha256"), of_console=True)
         self._passwords = Passwords(
             self._accounts, chance.token_bytes(KEY_BYTES), clock.monotonic, lambda: self.access.log.hashing
         )
@@ -83,6 +84,10 @@ class HttpLogins:
         if login is None or login.expires_at_ms is None:
             return None
         return min((login.expires_at_ms - self._clock.now_ms()) / 1000, YEAR_S)
+
+    def console_token(self, login: Login) -> str:
+        """Return the token that a browser keeps in place of the password."""
+        return self._of_console.make(login, self._clock.now_ms())
 
     def close(self) -> None:
         """Stop checking logins."""
@@ -167,9 +172,10 @@ class HttpLogins:
             return login
         if kind != "bearer":
             raise LoginFailed("", "the Authorization header has neither a token nor a password")
-        if not text.startswith(PREFIX):
+        signer = next((each for each in (self._sessions, self._of_console) if text.startswith(each.prefix)), None)
+        if signer is None:
             return await self._tokens.login(text.encode(errors="replace"))
-        session = self._sessions.login(text, self._clock.now_ms())
+        session = signer.login(text, self._clock.now_ms())
         if session is None:
             raise LoginFailed("", "the token is unknown or has expired")
         return session

@@ -4,6 +4,9 @@
 | expires_at_ms: u64 | the user's version: u64 | MAC: 32 bytes | the user's name |
 
 No node stores them. They only open connections, so they live for a few minutes.
+
+The console's tokens begin with "c1." and have another key. They live for a working day, and requests end with them.
+Unlike the password, they cannot make other tokens or change the password.
 """
 
 import hmac
@@ -12,28 +15,30 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 
 from .accounts import Accounts, Login
 
-PREFIX = "s1."
-LIFE_MS = 600_000
+PREFIX, CONSOLE_PREFIX = "s1.", "c1."
+LIFE_MS, CONSOLE_LIFE_MS = 600_000, 12 * 3_600_000
 _FIXED = struct.Struct(">QQ32s")
 
 
 class SessionTokens:
     """Makes and checks tokens. All nodes have the same ``key``, which they derive from the cluster's secret."""
 
-    def __init__(self, accounts: Accounts, key: bytes) -> None:
+    def __init__(self, accounts: Accounts, key: bytes, *, of_console: bool = False) -> None:
+        self._of_console = of_console
+        self.prefix, self.life_ms = (CONSOLE_PREFIX, CONSOLE_LIFE_MS) if of_console else (PREFIX, LIFE_MS)
         self._accounts = accounts
         self._key = key
 
     def make(self, login: Login, now_ms: int) -> str:
         """Return a token for a client that has just logged in."""
-        name, expires_at_ms = login.user.encode(), now_ms + LIFE_MS
+        name, expires_at_ms = login.user.encode(), now_ms + self.life_ms
         mac = self._mac(expires_at_ms, login.version, name)
-        return PREFIX + urlsafe_b64encode(_FIXED.pack(expires_at_ms, login.version, mac) + name).decode()
+        return self.prefix + urlsafe_b64encode(_FIXED.pack(expires_at_ms, login.version, mac) + name).decode()
 
     def login(self, token: str, now_ms: int) -> Login | None:
         """Return the login that the token stands for. None if the token is not valid, or the user has changed."""
         try:
-            data = urlsafe_b64decode(token.removeprefix(PREFIX))
+            data = urlsafe_b64decode(token.removeprefix(self.prefix))
             expires_at_ms, version, mac = _FIXED.unpack_from(data)
             name = data[_FIXED.size :]
             user = name.decode()
@@ -41,7 +46,7 @@ class SessionTokens:
             return None
         if not hmac.compare_digest(mac, self._mac(expires_at_ms, version, name)) or expires_at_ms <= now_ms:
             return None
-        login = Login(user, version)
+        login = Login(user, version, None, expires_at_ms, is_console=True) if self._of_console else Login(user, version)
         return login if self._accounts.is_valid(login) else None
 
     def _mac(self, expires_at_ms: int, version: int, name: bytes) -> bytes:

@@ -79,6 +79,9 @@ groups:
       - alert: OttlaCertificateExpires
         expr: ottla_tls_expires_seconds < 21 * 86400
         for: 10m
+      - alert: OttlaTokenExpires
+        expr: min by (user, token) (ottla_token_expires_seconds) < 7 * 86400
+        for: 1d
       - alert: OttlaMixedReleases
         expr: count(count by (version) (ottla_build_info)) > 1
         for: 7d

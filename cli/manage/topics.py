@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from ottla.client.errors import NotAuthorized
+
 from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
 from ..incomplete import check_partitions
@@ -64,7 +66,14 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     """Print a topic's settings, and a row for each partition. With ``everything``, all settings come behind them."""
 
     async def ask(client: "Client") -> "tuple[TopicDescription, tuple[ConfigEntry, ...]]":
-        return await client.admin.describe_topic(name), await client.admin.topic_config(name)
+        topic = await client.admin.describe_topic(name)
+        try:
+            return topic, await client.admin.topic_config(name)
+        except NotAuthorized as error:
+            if everything:
+                raise
+            talk(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
+            return topic, ()
 
     topic, configs = with_client(servers, ask)
     document = describe(topic, configs)
@@ -74,7 +83,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
         return
     shown = [entry for entry in configs if entry.source != "default" or entry.name in ALWAYS_SHOWN]
     settings = ", ".join(f"{entry.name}={entry.value}" for entry in shown)
-    print(f"{topic.name}  id {topic.topic_id}  {settings}")
+    print(f"{topic.name}  id {topic.topic_id}  {settings}".rstrip())
     rows = [
         {**row, "size": None if row["size_bytes"] is None else show_bytes(row["size_bytes"])}
         for row in document["partitions"]

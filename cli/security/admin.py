@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from ottla.client.errors import RequestFailed
+from ottla.client.errors import NotAuthorized, RequestFailed
 from ottla.protocol.error_codes import ErrorCode
 
 from ..output import talk
@@ -25,17 +25,22 @@ def with_admin(
     show: Callable[[T], None],
     secret_file: Path | None = None,
     hint: str = "List all users: ottla user ls",
+    login: tuple[str, str] | None = None,
 ) -> T:
     """Run ``work``, show its result, and add a line if permissions are not checked.
 
-    ``secret_file`` is as in ``with_client``. ``hint`` helps if something does not exist.
+    ``secret_file`` and ``login`` are as in ``with_client``. ``hint`` helps if something does not exist.
     """
 
     async def run(client: "Client") -> tuple[T, str]:
-        return await work(client.admin), await client.admin.security_mode()
+        try:
+            mode = await client.admin.security_mode()  # first, because the work may end this login
+        except NotAuthorized:
+            mode = "on"
+        return await work(client.admin), mode
 
     try:
-        result, mode = with_client(servers, run, secret_file=secret_file)
+        result, mode = with_client(servers, run, secret_file=secret_file, login=login)
     except RequestFailed as error:
         if error.error is ErrorCode.RESOURCE_NOT_FOUND:
             raise NotFound(f"{error.args[0]}.", hint=hint) from error

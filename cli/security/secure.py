@@ -41,9 +41,14 @@ def secure(servers: str, password_file: Path | None, *, generate: bool, secret_f
                 code=ErrorCode.DUPLICATE_RESOURCE.stable_code,
                 hint=f"To change the password: ottla user passwd {ADMIN}. To let clients try: ottla secure trial",
             )
-        if await client.admin.security_mode() == "open":
+        if was_open := await client.admin.security_mode() == "open":
             await modes.set_mode(client.admin, "trial")
-        await client.admin.add_user(ADMIN, password, is_super=True)
+        try:
+            await client.admin.add_user(ADMIN, password, is_super=True, check_length=True)
+        except OttlaError as error:
+            if was_open and error.code == ErrorCode.UNACCEPTABLE_CREDENTIAL.stable_code:
+                await modes.set_mode(client.admin, "open")
+            raise
         return await client.admin.security_mode()
 
     mode = with_client(servers, work, secret_file=secret_file)

@@ -16,8 +16,10 @@ def add(servers: str, name: str, expires_s: float) -> None:
     """Make a token and print it. Raises NotFound."""
 
     def show(token: str) -> None:
+        from ottla.client.administration.security_admin import id_of_token
+
         print(token)
-        talk(f"Added a token for {name}. It is shown only now.")
+        talk(f"Added a token for {name}. It is shown only now. Its id is {id_of_token(token)}.")
 
     with_admin(servers, lambda admin: admin.add_token(name, expires_s=expires_s), show)
 

@@ -56,11 +56,17 @@ def _passwd(
     password_file: PasswordFile = None,
     generate: Generate = False,
     secret_file: SecretFile = None,
+    old_password_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Log in with the user's old password, which needs no permission."),
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .users import change_password
 
-    change_password(servers, name, password_file, generate=generate, secret_file=secret_file)
+    change_password(
+        servers, name, password_file, generate=generate, secret_file=secret_file, old_password_file=old_password_file
+    )
 
 
 def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:

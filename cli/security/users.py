@@ -5,7 +5,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
-from ottla.client.errors import OttlaError
+from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.client.text_files import NotText, read_text
 
 from ..options import confirm
@@ -26,22 +26,45 @@ def add(servers: str, name: str, password_file: Path | None, *, generate: bool, 
     what = "super user" if is_super else "user"
     with_admin(
         servers,
-        lambda admin: admin.add_user(name, password, is_super=is_super),
+        lambda admin: admin.add_user(name, password, is_super=is_super, check_length=True),
         lambda _: tell_change(f"Added {what} {name}.", password if generate else None),
     )
 
 
 def change_password(
-    servers: str, name: str, password_file: Path | None, *, generate: bool, secret_file: Path | None
+    servers: str,
+    name: str,
+    password_file: Path | None,
+    *,
+    generate: bool,
+    secret_file: Path | None,
+    old_password_file: Path | None = None,
 ) -> None:
-    """Change a user's password. Raises NotFound, UsageProblem, OttlaError."""
+    """Change a user's password, with a permission or with the old one. Raises NotFound, UsageProblem, OttlaError."""
+    if secret_file is not None and old_password_file is not None:
+        raise UsageProblem("--secret-file and --old-password-file exclude each other")
     password = new_password(name, password_file, generate)
-    with_admin(
-        servers,
-        lambda admin: admin.change_user(name, password=password),
-        lambda _: tell_change(f"Changed the password of {name}.", password if generate else None),
-        secret_file,
-    )
+
+    def change(old: str | None) -> None:
+        with_admin(
+            servers,
+            lambda admin: admin.change_user(name, password=password, check_length=True),
+            lambda _: tell_change(f"Changed the password of {name}.", password if generate else None),
+            secret_file,
+            login=None if old is None else (name, old),
+        )
+
+    try:
+        change(None if old_password_file is None else read_password(old_password_file))
+    except NotAuthorized as error:
+        if not str(error.args[0]).startswith(f"User:{name} may not"):
+            raise
+        if not sys.stdin.isatty():
+            error.hint = "To change your own password, give the old one: --old-password-file FILE"
+            raise
+        import typer
+
+        change(typer.prompt(f"Old password of {name}", hide_input=True, err=True))
 
 
 def tell_change(message: str, made: str | None) -> None:

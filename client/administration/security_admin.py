@@ -1,7 +1,7 @@
 """Changes users and permissions."""
 
 import hashlib
-from base64 import urlsafe_b64encode
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
@@ -28,11 +28,13 @@ from ottla.protocol.security.logins import (
     RemoveTokensRequest,
     SetModeRequest,
     TokenDescription,
+    token_id_of,
 )
 from ottla.protocol.security.quotas import ListQuotasRequest, ListQuotasResponse, QuotasAltered
 from ottla.protocol.security.scram import MECHANISMS, SALT_BYTES, credential_for
 from ottla.protocol.security.users import (
     AT_ONCE,
+    DECLARED_LENGTH_MAX,
     USER_NAME_MAX,
     AlterUsersRequest,
     ListUsersRequest,
@@ -69,6 +71,11 @@ class AclDecision(NamedTuple):
     entry: AclEntry | None
 
 
+def id_of_token(token: str) -> str:
+    """Return the id of a token that ``add_token`` has made."""
+    return token_id_of(hashlib.sha256(urlsafe_b64decode(token + "=")).digest())
+
+
 class SecurityAdmin:
     """The part of ``Admin`` for users and permissions."""
 
@@ -80,21 +87,28 @@ class SecurityAdmin:
 
     # --- users -------------------------------------------------------------------------------------------------------
 
-    async def add_user(self, name: str, password: str, *, is_super: bool = False) -> None:
+    async def add_user(self, name: str, password: str, *, is_super: bool = False, check_length: bool = False) -> None:
         """Add a user. A super user may do everything.
 
         The password stays in this process: the cluster gets keys that can only check it. Raises RequestFailed with
-        DUPLICATE_RESOURCE if the user exists.
+        DUPLICATE_RESOURCE if the user exists. With ``check_length``, it raises RequestFailed with
+        UNACCEPTABLE_CREDENTIAL if the password is shorter than the nodes' ``password.length.min``.
         """
-        await self._alter_user(UserChange(_user(name), False, is_super, self._credentials(password)))
+        length = _length(password, check_length)
+        await self._alter_user(UserChange(_user(name), False, is_super, self._credentials(password), (), length))
 
-    async def change_user(self, name: str, *, password: str | None = None, is_super: bool | None = None) -> None:
+    async def change_user(
+        self, name: str, *, password: str | None = None, is_super: bool | None = None, check_length: bool = False
+    ) -> None:
         """Change a user's password, or whether it is a super user. None leaves something as it is.
 
-        Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
+        Users who have logged in with their password may change it without a permission. ``check_length`` is as in
+        ``add_user``. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """
         credentials = () if password is None else self._credentials(password)
-        await self._alter_user(UserChange(_user(name), True, is_super, credentials))
+        await self._alter_user(
+            UserChange(_user(name), True, is_super, credentials, (), _length(password, check_length))
+        )
 
     async def remove_user(self, name: str) -> None:
         """Remove a user. ACL entries for the user remain: see ``revoke``.
@@ -278,6 +292,10 @@ async def _change(
     assert isinstance(response, ConfigsAltered | UsersAltered | DeleteAclsResponse | QuotasAltered)
     cluster.saw_index(response.metadata_index)
     return response
+
+
+def _length(password: str | None, is_checked: bool) -> int | None:
+    return min(len(password), DECLARED_LENGTH_MAX) if is_checked and password is not None else None
 
 
 def _user(name: str) -> str:

@@ -12,6 +12,11 @@ TokenDigest = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 """SHA-256 of a token's 32 bytes."""
 
 
+def token_id_of(digest: bytes) -> str:
+    """Return the id by which people list and remove a token."""
+    return digest.hex()[:12]
+
+
 class SetModeRequest(Message, tag="set_security_mode"):
     """Set whether the cluster checks logins and permissions. The response is ConfigsAltered.
 
@@ -53,7 +58,7 @@ class TokenDescription(msgspec.Struct, array_like=True, frozen=True, order=True)
     @property
     def token_id(self) -> str:
         """The name of the token for people."""
-        return self.digest.hex()[:12]
+        return token_id_of(self.digest)
 
 
 class ListTokensResponse(Message, tag="list_tokens"):

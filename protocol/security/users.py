@@ -14,6 +14,7 @@ Mode = Literal["open", "trial", "on"]
 """Whether the cluster checks permissions: no, only to report what it would refuse, or yes."""
 Mechanism = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
 USER_NAME_MAX = 255
+DECLARED_LENGTH_MAX = 64
 UserName = Annotated[str, msgspec.Meta(min_length=1, max_length=USER_NAME_MAX)]
 
 
@@ -38,6 +39,9 @@ class UserChange(Message):
 
     ``known`` tells whether the user must exist already; None means that both is fine. Each credential replaces the one
     of its mechanism, and ``without`` names mechanisms whose credentials are removed. A user without any is removed.
+
+    A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender
+    declares ``password_length``, up to ``DECLARED_LENGTH_MAX``.
     """
 
     name: UserName
@@ -45,6 +49,7 @@ class UserChange(Message):
     is_super: bool | None = None  # None: as before
     credentials: Annotated[tuple[ScramCredential, ...], msgspec.Meta(max_length=2)] = ()
     without: Annotated[tuple[Mechanism, ...], msgspec.Meta(max_length=2)] = ()
+    password_length: int | None = None
 
 
 class AlterUsersRequest(Message, tag="alter_users"):

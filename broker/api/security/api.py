@@ -49,7 +49,9 @@ class SecurityApi:
         trial: Trial,
         certificates: Certificates | None = None,
         without_tls: Callable[[], Awaitable[list[str]]] = _nobody,
+        password_length_min: int = 1,
     ) -> None:
+        self._password_length_min = password_length_min
         self._trial = trial
         self._manager = manager
         self._door = door
@@ -61,7 +63,7 @@ class SecurityApi:
         """Answer a request. Raises Refused."""
         match request:
             case AlterUsersRequest():
-                return await alter_users(self._door, request)
+                return await alter_users(self._door, request, self._password_length_min)
             case RemoveUserRequest():
                 return await remove_user(self._door, request)
             case CreateAclsRequest():

@@ -32,12 +32,15 @@ from ottla.protocol.schemas import SchemasRequest
 from ottla.protocol.security.logins import AddTokenRequest
 from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import SecurityRequest
+from ottla.protocol.security.users import AlterUsersRequest
 from ottla.protocol.topic_patterns import BadPattern, matching
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...replication.replica import Refused
+from ...security.access import ANONYMOUS
 from ...security.caller import Caller
 from .permissions import PERMISSIONS, Need, Shown, is_change
 from .schema_access import SchemaAccess
@@ -55,6 +58,7 @@ NO_TOPIC = ","
 """No topic can have this name. So only a permission for all topics covers it, and as a pattern it matches none."""
 UNKNOWN_ID = "this node does not know a topic with this id"
 NOTHING = memoryview(b"")
+OWN_PASSWORD_LEVEL = 3
 _OF_ADMINISTRATORS = frozenset(get_args(SecurityRequest))
 """Requests with which somebody secures the cluster. They are no clients that have still to move."""
 
@@ -150,7 +154,20 @@ class Checks:
     def _is_own(self, request: AddTokenRequest) -> bool:
         """Return whether users ask for a token of their own. That needs the password: no token makes another one."""
         login = self.caller.login
-        return login is not None and login.user == request.user and login.token is None
+        return login is not None and login.user == request.user and login.token is None and not login.is_console
+
+    def _is_own_password(self, request: AlterUsersRequest) -> bool:
+        """Return whether users change nothing but their own password. That needs the old one.
+
+        A node that sends the request for an HTTP client has checked the old one, unless it is of an earlier release.
+        """
+        if len(request.changes) != 1 or self.caller.principal != f"User:{(change := request.changes[0]).name}":
+            return False
+        if not change.known or change.is_super is not None or change.without or not change.credentials:
+            return False
+        if self.caller.login is not None:
+            return self.caller.login.by_password
+        return self.caller.principal != ANONYMOUS and level_to_use(self._image()) >= OWN_PASSWORD_LEVEL
 
     def _require(self, request: Request) -> None:
         """Raise Refused if the client lacks a permission."""
@@ -163,6 +180,9 @@ class Checks:
             return
         if isinstance(request, CheckPermissionRequest):
             self._require_named(request)
+            return
+        if isinstance(request, AlterUsersRequest) and self._is_own_password(request):
+            return
         row = PERMISSIONS.get(type(request))
         if row is None:  # a bug, which must not open a door
             raise self._refusal("all", "cluster", CLUSTER)

@@ -22,8 +22,12 @@ from ...replication.replica import Refused
 from ..quorum_door import QuorumDoor
 
 
-async def alter_users(door: QuorumDoor, request: AlterUsersRequest) -> UsersAltered:
-    """Add or change users. Raises Refused if the quorum cannot decide."""
+async def alter_users(door: QuorumDoor, request: AlterUsersRequest, password_length_min: int) -> UsersAltered:
+    """Add or change users. Raises Refused if a password is too short, or the quorum cannot decide."""
+    for change in request.changes:
+        if change.password_length is not None and change.password_length < password_length_min:
+            why = f"a new password needs at least {password_length_min} characters (password.length.min)"
+            raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, why)
     changes = tuple(
         UserChange(change.name, change.known, change.is_super, tuple(map(_stored, change.credentials)), change.without)
         for change in request.changes

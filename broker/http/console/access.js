@@ -1,5 +1,5 @@
 // The users with their logins and permissions, and the clients that mode on would refuse.
-import { Confirm, Loaded, html, link, usePoll, useState } from './parts.js';
+import { Action, Confirm, Loaded, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { hasLogin, send } from './api.js';
 import { Check, Choice, Field, Form, SLOWLY, shell } from './access_forms.js';
 import { Permissions } from './permissions.js';
@@ -46,20 +46,20 @@ function NewPassword({ user, close, done }) {
     <p>Connections with the old one end.</p><${Field} name="Password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
 }
 
-function Users({ query, setQuery }) {
+function Users({ query, setQuery, refusal }) {
   const match = query.match || '';
   const look = usePoll(`v1/users?limit=1000&match=${encodeURIComponent(match)}`, SLOWLY);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
-      <button class="main" onClick=${() => setDialog({ make: true })}>New user</button></div>
+      <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New user<//></div>
     <${Loaded} of=${look}>${({ users, total }) => total === 0
       ? html`<p class="empty">${match ? 'No user has this in its name.' : html`No users yet. Begin with one that may do everything: <code>ottla secure</code>`}</p>`
       : html`<table class="words"><thead><tr><th>User</th><th>May do</th><th class="small">Passwords for</th><td></td></tr></thead>
         <tbody>${users.map((row) => html`<tr class="row" key=${row.user}><td>${row.user}</td>
           <td>${row.super ? 'everything' : html`<a href=${`${link('access', 'permissions')}?match=${encodeURIComponent(`User:${row.user} `)}`}>see permissions</a>`}</td>
           <td class="soft small">${row.mechanisms.join(', ')}</td>
-          <td class="number"><button onClick=${() => setDialog({ change: row.user })} aria-label=${`Change the password of ${row.user}`}>Password</button> <button class="danger" onClick=${() => setDialog({ remove: row.user })} aria-label=${`Remove ${row.user}`}>Remove</button></td></tr>`)}</tbody></table>
+          <td class="number"><${Action} refusal=${refusal} onClick=${() => setDialog({ change: row.user })} aria-label=${`Change the password of ${row.user}`}>Password<//> <${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ remove: row.user })} aria-label=${`Remove ${row.user}`}>Remove<//></td></tr>`)}</tbody></table>
         ${total > users.length && html`<p class="soft">${whole(users.length)} of ${whole(total)} users. Filter to see the others.</p>`}`}<//>
     ${dialog?.make && html`<${NewUser} close=${close} done=${look.again} />`}
     ${dialog?.change && html`<${NewPassword} user=${dialog.change} close=${close} done=${look.again} />`}
@@ -92,13 +92,14 @@ function NotReady() {
 export function Access({ tab = 'users', query, setQuery }) {
   const state = usePoll('v1/security', SLOWLY);
   const [changing, setChanging] = useState(false);
+  const refusal = useRefusal('alter', 'cluster');
   const parts = { users: Users, permissions: Permissions, tokens: Tokens, quotas: Quotas, refused: Refused };
   const changeMode = () => setChanging(true);
-  return html`<div class="head"><h1>Access</h1>${state.data && html`<button onClick=${changeMode}>Mode: ${state.data.mode}</button>`}</div>
+  return html`<div class="head"><h1>Access</h1>${state.data && html`<${Action} refusal=${refusal} onClick=${changeMode}>Mode: ${state.data.mode}<//>`}</div>
     ${state.error?.status === 403 && html`<p>To see users and permissions, you need this: <code>ottla acl grant NAME describe cluster</code></p>`}
     <${Loaded} of=${state}>${({ mode, without_tls: plain }) => html`<p class="soft">${MODES[mode]}</p>
       ${mode !== 'on' && plain.length > 0 && html`<p class="note">Mode on would cut off these clients, since they use no TLS: ${plain.slice(0, 10).join(', ')}</p>`}
       <nav class="tabs" aria-label="Parts of access">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('access', key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
-      <${parts[tab] || Users} key=${tab} query=${query} setQuery=${setQuery} mode=${mode} changeMode=${changeMode} />`}<//>
+      <${parts[tab] || Users} key=${tab} query=${query} setQuery=${setQuery} mode=${mode} refusal=${refusal} changeMode=${changeMode} />`}<//>
     ${changing && html`<${ChangeMode} now=${state.data.mode} close=${() => setChanging(false)} done=${state.again} />`}`;
 }

@@ -1,5 +1,6 @@
 // The dialogs about access: each sends one request, and names the command that does the same.
-import { Command, Dialog, Problem, html, useState } from './parts.js';
+import { Command, Dialog, Problem, html, usePoll, useState } from './parts.js';
+import { changeOwnPassword } from './api.js';
 
 export const SLOWLY = 10000;
 
@@ -24,3 +25,13 @@ export function Form({ title, action, danger, command, run, done, close, childre
 export const Field = ({ name, value, set, ...more }) => html`<label>${name}<input autocomplete="off" ...${more} value=${value} onInput=${(event) => set(event.target.value)} /></label>`;
 export const Choice = ({ name, value, set, of }) => html`<label>${name}<select value=${value} onChange=${(event) => set(event.target.value)}>${Object.entries(of).map(([key, text]) => html`<option key=${key} value=${key}>${text}</option>`)}</select></label>`;
 export const Check = ({ name, value, set }) => html`<label class="check"><input type="checkbox" checked=${value} onChange=${(event) => set(event.target.checked)} />${name}</label>`;
+
+export function OwnPassword({ close }) {
+  const user = usePoll('v1/session', 0).data?.user;
+  const [old, setOld] = useState('');
+  const [password, setPassword] = useState('');
+  return user && html`<${Form} title="Change your password" action="Change" close=${close} done=${() => location.reload()} command=${`ottla user passwd ${shell(user)}`} run=${() => changeOwnPassword(user, old, password)}>
+    <p>Connections with the old one end.</p>
+    <${Field} name="Old password" value=${old} set=${setOld} type="password" autocomplete="current-password" required />
+    <${Field} name="New password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
+}

@@ -1,6 +1,7 @@
 // Requests to the node that serves this page. Numbers of records are never parsed here: they could be rounded.
 const base = new URL('.', location.href.split('#')[0]).href;
-let authorization = sessionStorage.getItem('authorization');
+let token = sessionStorage.getItem('token');
+sessionStorage.removeItem('authorization'); // earlier releases kept the password there
 
 export class Failed extends Error {
   constructor(problem) {
@@ -10,20 +11,30 @@ export class Failed extends Error {
   }
 }
 
-export const hasLogin = () => authorization !== null;
+export const hasLogin = () => token !== null;
 
-export function logIn(user, password) {
-  authorization = 'Basic ' + btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
-  sessionStorage.setItem('authorization', authorization);
+const basic = (user, password) => 'Basic ' + btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
+
+// The password is sent once. Only the token in the response is kept.
+export async function logIn(user, password) {
+  const response = await ask('v1/session', { method: 'POST', authorization: basic(user, password) });
+  logOut();
+  ({ token } = await response.json());
+  sessionStorage.setItem('token', token);
+}
+
+export async function changeOwnPassword(user, old, password) {
+  await ask(`v1/users/${encodeURIComponent(user)}`, { method: 'PATCH', body: JSON.stringify({ password }), authorization: basic(user, old) });
+  await logIn(user, password); // the old token has ended with the old password
 }
 
 export function logOut() {
-  authorization = null;
+  token = null;
   answers.clear();
-  sessionStorage.removeItem('authorization');
+  sessionStorage.removeItem('token');
 }
 
-export async function ask(path, { method = 'GET', body, signal, accept, tag, after } = {}) {
+export async function ask(path, { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {}) {
   const headers = {};
   if (tag) headers['if-none-match'] = tag;
   if (authorization) headers.authorization = authorization;

@@ -1,13 +1,13 @@
 import { render } from './vendor/preact.js';
 import { Dialog, Problem, go, html, link, useEffect, usePoll, useState } from './parts.js';
-import { Failed, get, hasLogin, logIn, logOut } from './api.js';
+import { Failed, hasLogin, logIn, logOut } from './api.js';
 import { Overview } from './overview.js';
 
 // The other screens are loaded when somebody opens them.
 const PARTS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
-  Nodes: () => import('./nodes.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
+  Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
 };
 const loaded = new Map();
 
@@ -51,10 +51,8 @@ function LogIn({ done }) {
   const [error, setError] = useState(null);
   const submit = async (event) => {
     event.preventDefault();
-    logIn(user, password);
     try {
-      const { mode: now, user: known } = await get('v1/session');
-      if (now === 'trial' && known === null) throw new Failed({ detail: 'The user or the password is wrong.' }); // this mode serves anybody
+      await logIn(user, password);
       done();
     } catch (failed) { logOut(); setError(failed); }
   };
@@ -126,9 +124,10 @@ function App() {
       <nav aria-label="Screens">${Object.entries(SCREENS).map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === screen ? 'page' : null}>${title}</a>`)}</nav>
       <button class="small" onClick=${() => setDialog('jump')}>Go to <kbd>Ctrl K</kbd></button>
       <button class="small" onClick=${() => { setTheme(themes[theme]); keepTheme(themes[theme]); }} title="Change the colours">${`Colours: ${theme || 'auto'}`}</button>
-      ${hasLogin() && html`<button onClick=${() => { logOut(); location.reload(); }}>Log out</button>`}</header>
+      ${hasLogin() && html`<button class="small" onClick=${() => setDialog('password')}>My password</button><button onClick=${() => { logOut(); location.reload(); }}>Log out</button>`}</header>
     <main>${page}</main>
-    ${dialog === 'jump' && html`<${Jump} close=${() => setDialog(null)} />`}${dialog === 'keys' && html`<${Keys} close=${() => setDialog(null)} />`}`;
+    ${dialog === 'jump' && html`<${Jump} close=${() => setDialog(null)} />`}${dialog === 'password' && html`<${Part} part="OwnPassword" close=${() => setDialog(null)} />`}
+    ${dialog === 'keys' && html`<${Keys} close=${() => setDialog(null)} />`}`;
 }
 
 setTheme(localStorage.getItem('theme') || '');

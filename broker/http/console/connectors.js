@@ -1,5 +1,5 @@
 // The connectors of the workers: what they copy, and whether they do.
-import { Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Dead, Topics } from './programs.js';
 import { whole } from './text.js';
@@ -72,11 +72,13 @@ export function Connector({ name, query }) {
   const { group = '' } = query;
   const look = usePoll(`v1/connectors/${encodeURIComponent(name)}?${of(group)}`);
   const [verb, setVerb] = useState(null);
+  const [workers, topics] = (group || 'connect').split('=');
+  const refusal = useRefusal('write', `topic:${topics ? topics.split(',')[0] : `${workers}-configs`}`);
   const close = () => setVerb(null);
   const rests = ['PAUSED', 'STOPPED'].includes(look.data?.state);
   const verbs = rests ? ['resume', 'stop'].slice(0, look.data.state === 'PAUSED' ? 2 : 1) : ['pause', 'stop', 'restart'];
-  return html`<div class="head"><h1>${name}</h1>${look.data && verbs.map((each) => html`<button key=${each} onClick=${() => setVerb(each)}>${CHANGES[each][0]}</button>`)}
-      ${look.data && html`<button class="danger" onClick=${() => setVerb('rm')}>Remove</button>`}</div>
+  return html`<div class="head"><h1>${name}</h1>${look.data && verbs.map((each) => html`<${Action} refusal=${refusal} key=${each} onClick=${() => setVerb(each)}>${CHANGES[each][0]}<//>`)}
+      ${look.data && html`<${Action} refusal=${refusal} class="danger" onClick=${() => setVerb('rm')}>Remove<//>`}</div>
     <${Loaded} of=${look}>${(found) => html`<dl class="facts"><div><dt>State</dt><dd><${State} state=${found.state} /></dd></div>
         <div><dt>${found.type === 'sink' ? 'Sink' : 'Source'}</dt><dd class="wrap">${found.use}</dd></div>
         ${found.type === 'sink' && html`<div><dt>Lag</dt><dd><a href=${link('groups', `connect-${name}`)}>${whole(found.lag)}</a></dd></div>`}

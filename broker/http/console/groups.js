@@ -1,4 +1,4 @@
-import { Command, Confirm, Dialog, Loaded, Problem, Spark, go, html, link, useHistory, usePoll, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Problem, Spark, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Jobs } from './queues.js';
 import { whole } from './text.js';
@@ -56,8 +56,10 @@ function assignment(partitions) {
 export function Group({ name }) {
   const look = usePoll(`v1/groups/${encodeURIComponent(name)}`);
   const history = useHistory(look.data?.lag, look.at);
+  const ofSeek = useRefusal('read', `group:${name}`);
+  const ofDelete = useRefusal('delete', `group:${name}`);
   const [dialog, setDialog] = useState(null);
-  return html`<div class="head"><h1>${name}</h1><button onClick=${() => setDialog('seek')}>Seek</button><button class="danger" onClick=${() => setDialog('delete')}>Delete</button></div>
+  return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog('seek')}>Seek<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog('delete')}>Delete<//></div>
     <${Loaded} of=${look}>${(group) => {
     const names = Object.fromEntries(group.members.map((each) => [each.member, each.instance || each.client || each.member]));
     const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'nobody';

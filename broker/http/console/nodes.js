@@ -1,4 +1,4 @@
-import { Command, Dialog, Loaded, Problem, html, usePoll, useState } from './parts.js';
+import { Action, Command, Dialog, Loaded, Problem, html, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { bytes, duration, whole } from './text.js';
 
@@ -17,6 +17,7 @@ function Drain({ node, close, done }) {
 
 export function Nodes() {
   const look = usePoll('v1/cluster');
+  const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
   return html`<h1>Nodes</h1><${Loaded} of=${look}>${({ nodes, unanswered }) => html`<table>
     <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number">Leads</th><th class="number small">Replicas</th><th class="number small">Logs</th><th class="number">Free</th><th class="number small">Up for</th><td></td></tr></thead>
@@ -26,7 +27,7 @@ export function Nodes() {
       <td>${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
       <td class="number">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
-      <td class="number"><button onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}</button></td></tr>`)}</tbody></table>
+      <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
     <p class="soft">To remove a node for good: <code>ottla node decommission 2</code></p>
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${look.again} />`}
     ${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are missing: ${each.problem}.</p>`)}`}<//>`;

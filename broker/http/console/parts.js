@@ -34,6 +34,20 @@ export function usePoll(path, every = POLL_MS) {
   return { ...state, again: () => again.current() };
 }
 
+const MAY_MS = 10000;
+
+// Why the user may not do something, such as 'delete' with 'topic:orders'. It is '' if it may, and null until the node
+// has answered. If the node cannot tell, the request itself will. A resource without a name stands for any of its type.
+export function useRefusal(operation, resource) {
+  const any = resource !== 'cluster' && !resource.includes(':');
+  const { data, error } = usePoll(`v1/session?operation=${operation}&resource=${encodeURIComponent(resource)}${any ? '&any=true' : ''}`, MAY_MS);
+  if (data === null) return error ? '' : null;
+  return data.mode !== 'on' || data.allowed ? '' : `You may not ${operation} ${any ? `any ${resource}` : resource}`;
+}
+
+// A button that is disabled while there is a refusal from useRefusal.
+export const Action = ({ refusal, children, disabled, ...rest }) => html`<button ...${rest} disabled=${disabled || refusal !== ''} title=${refusal || undefined}>${children}</button>`;
+
 export function Problem({ error }) {
   return error && html`<p class="note bad" role="alert">${error.message} <span class="soft">${error.hint}</span></p>`;
 }

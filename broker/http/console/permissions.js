@@ -1,5 +1,5 @@
 // The permissions of each user, and a test whether somebody may do something.
-import { Loaded, Problem, html, usePoll, useState } from './parts.js';
+import { Action, Loaded, Problem, html, usePoll, useState } from './parts.js';
 import { get, send } from './api.js';
 import { Choice, Field, Form, SLOWLY, shell } from './access_forms.js';
 import { whole } from './text.js';
@@ -54,7 +54,7 @@ function reason({ allowed, entry }, user) {
   return allowed ? `${user} is a super user.` : 'Nothing allows it.';
 }
 
-function Question({ grant }) {
+function Question({ grant, refusal }) {
   const [asked, setAsked] = useState({ user: '', operation: 'read', resource: '' });
   const [answer, setAnswer] = useState(null);
   const [error, setError] = useState(null);
@@ -70,24 +70,24 @@ function Question({ grant }) {
       <button>Ask</button></form>
     <${Problem} error=${error} />
     <div role="status">${answer && html`<p class="note"><strong class=${answer.allowed ? 'good' : 'bad'}>${answer.allowed ? 'Yes.' : 'No.'}</strong> ${reason(answer, asked.user)}
-      ${!answer.allowed && !answer.entry && html` <button onClick=${() => grant(asked)}>Grant it</button>`}
+      ${!answer.allowed && !answer.entry && html` <${Action} refusal=${refusal} onClick=${() => grant(asked)}>Grant it<//>`}
       <br /><code class="soft">ottla acl test ${shell(asked.user)} ${asked.operation} ${shell(asked.resource)}</code></p>`}</div>`;
 }
 
-export function Permissions({ query, setQuery }) {
+export function Permissions({ query, setQuery, refusal }) {
   const match = query.match || '';
   const look = usePoll(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOWLY);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
-  return html`<${Question} grant=${(first) => setDialog({ first })} />
+  return html`<${Question} refusal=${refusal} grant=${(first) => setDialog({ first })} />
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
-      <button class="main" onClick=${() => setDialog({ first: {} })}>New permission</button></div>
+      <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ first: {} })}>New permission<//></div>
     <${Loaded} of=${look}>${({ acls, total }) => total === 0
       ? html`<p class="empty">${match ? 'No permission has this text.' : 'No permissions yet. In mode on, only super users may do anything.'}</p>`
       : html`<table class="words"><thead><tr><th>User</th><th>May</th><th>Resource</th><th class="small">From</th><td></td></tr></thead><tbody>${together(acls).map((row) => html`<tr class="row" key=${row.key}>
           <td>${person(row.principal)}</td><td>${row.permission === 'deny' && html`<span class="bad">not </span>`}${row.operations.join(', ')}</td><td>${row.resource}</td>
           <td class="soft small">${row.host === '*' ? 'any address' : row.host}</td>
-          <td class="number"><button class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}>Remove</button></td></tr>`)}</tbody></table>
+          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}>Remove<//></td></tr>`)}</tbody></table>
         ${total > acls.length && html`<p class="soft">${whole(acls.length)} of ${whole(total)} entries. Filter to see the others.</p>`}`}<//>
     ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${look.again} />`}
     ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${look.again} />`}`;

@@ -1,5 +1,5 @@
 // The shares of each node that users, client ids and addresses may use.
-import { Loaded, html, usePoll, useState } from './parts.js';
+import { Action, Loaded, html, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Choice, Field, Form, SLOWLY, shell } from './access_forms.js';
 import { bytes, whole } from './text.js';
@@ -31,14 +31,15 @@ function NewQuota({ close, done }) {
 }
 
 export function Quotas() {
+  const refusal = useRefusal('alter-configs', 'cluster');
   const look = usePoll('v1/quotas?limit=1000', SLOWLY);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
-  return html`<div class="tools"><p class="wide soft">Each node applies these limits by itself.</p><button class="main" onClick=${() => setDialog({ make: true })}>New quota</button></div>
+  return html`<div class="tools"><p class="wide soft">Each node applies these limits by itself.</p><${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New quota<//></div>
     <${Loaded} of=${look}>${({ quotas }) => quotas.length === 0 ? html`<p class="empty">No quotas yet: every client may use as much as there is.</p>`
       : html`<table class="words"><thead><tr><th>For</th><th>At most</th><td></td></tr></thead><tbody>${quotas.map((row) => html`<tr class="row" key=${options(row)}>
           <td>${whom(row)}</td><td>${Object.keys(LIMITS).filter((each) => row[each] !== null).map((each) => LIMITS[each].show(row[each])).join(', ')}</td>
-          <td class="number"><button class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the quota of ${whom(row)}`}>Remove</button></td></tr>`)}</tbody></table>`}<//>
+          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the quota of ${whom(row)}`}>Remove<//></td></tr>`)}</tbody></table>`}<//>
     ${dialog?.make && html`<${NewQuota} close=${close} done=${look.again} />`}
     ${dialog?.row && html`<${Form} title="Remove this quota?" action="Remove" danger close=${close} done=${look.again} command=${`ottla quota unset ${options(dialog.row)}`}
         run=${() => send('DELETE', `v1/quotas?${new URLSearchParams(Object.keys(KINDS).filter((kind) => dialog.row[kind] !== null).map((kind) => [kind, dialog.row[kind]]))}`)}>

@@ -1,4 +1,4 @@
-import { Command, Dialog, Problem, html, useEffect, useRef, useState } from './parts.js';
+import { Action, Command, Dialog, Problem, html, useEffect, useRef, useRefusal, useState } from './parts.js';
 import { ask, listen } from './api.js';
 import { RecordRows } from './record_rows.js';
 import { useSearch } from './search.js';
@@ -57,7 +57,7 @@ async function save(record) {
   URL.revokeObjectURL(link.href);
 }
 
-function Record({ record: begun, close, again }) {
+function Record({ record: begun, close, again, refusal }) {
   const [record, setRecord] = useState(begun);
   const [error, setError] = useState(null);
   useEffect(() => {
@@ -74,10 +74,11 @@ function Record({ record: begun, close, again }) {
     <${Command}>ottla consume ${record.topic} -p ${record.partition} --from ${record.offset} -n 1<//>
     <menu><button type="button" onClick=${() => save(record).catch(setError)}>Save the value</button>
       <button type="button" disabled=${isCut(record)} onClick=${() => navigator.clipboard?.writeText(value ?? '')}>Copy</button>
-      <button type="button" disabled=${isCut(record)} onClick=${() => again(record)}>Send again, edited</button><button class="main" type="button" onClick=${close}>Close</button></menu><//>`;
+      <${Action} refusal=${refusal} type="button" disabled=${isCut(record)} onClick=${() => again(record)}>Send again, edited<//><button class="main" type="button" onClick=${close}>Close</button></menu><//>`;
 }
 
 export function Records({ topic, partitions, query, setQuery }) {
+  const refusal = useRefusal('write', `topic:${topic}`);
   const { show = '', partition = '', find = '', from = '@-1h' } = query;
   const change = (name) => (event) => setQuery({ ...query, [name]: event.target.value });
   const [live, setLive] = useState(false);
@@ -138,7 +139,7 @@ export function Records({ topic, partitions, query, setQuery }) {
       if (event.key === 'k') setSelected((at) => Math.max(0, at - 1));
       if (event.key === 'Enter' && found[selected] && event.target === document.body) setOpen(found[selected]);
       if (event.key === 'l') setLive((on) => !on);
-      if (event.key === 'n') { event.preventDefault(); setProducing({}); }
+      if (event.key === 'n' && !refusal) { event.preventDefault(); setProducing({}); }
     };
     addEventListener('keydown', press);
     return () => removeEventListener('keydown', press);
@@ -151,7 +152,7 @@ export function Records({ topic, partitions, query, setQuery }) {
         ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
       <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} /></label>
       <button aria-pressed=${live} class=${live ? 'main' : ''} onClick=${() => setLive(!live)}>${live ? 'Live' : 'Go live'}</button>
-      <button onClick=${() => setLook(look + 1)}>Look again</button><button class="main" onClick=${() => setProducing({})}>Produce</button></div>
+      <button onClick=${() => setLook(look + 1)}>Look again</button><${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
     ${find && html`<div class="tools"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${whole(search.state.searched)} records${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
       ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<button onClick=${search.run}>${search.state ? 'Search older records' : 'Search the whole topic'}</button>`}</div>`}
@@ -159,6 +160,6 @@ export function Records({ topic, partitions, query, setQuery }) {
       ? html`<p class="empty">${find ? 'None of these records has this text.' : 'No records yet.'} ${live && 'Waiting for new ones.'}</p>`
       : html`<${RecordRows} records=${found} selected=${selected} open=${setOpen} />
         <p class="soft">${whole(found.length)} records. ${missed.current > 0 && `${whole(missed.current)} older ones were left out.`}</p>`}
-    ${open && html`<${Record} record=${open} close=${() => setOpen(null)} again=${(whole) => { setProducing(whole); setOpen(null); }} />`}
+    ${open && html`<${Record} record=${open} refusal=${refusal} close=${() => setOpen(null)} again=${(whole) => { setProducing(whole); setOpen(null); }} />`}
     ${producing && html`<${Produce} topic=${topic} partitions=${partitions} from=${producing.topic && producing} close=${() => setProducing(null)} done=${() => !live && setLook((last) => last + 1)} />`}`;
 }

@@ -1,5 +1,5 @@
 // Tokens, with which programs log in. A new one is shown once.
-import { Dialog, Loaded, html, usePoll, useState } from './parts.js';
+import { Action, Dialog, Loaded, html, usePoll, useState } from './parts.js';
 import { send } from './api.js';
 import { Field, Form, SLOWLY, shell } from './access_forms.js';
 
@@ -12,15 +12,15 @@ function NewToken({ close, made }) {
     <${Field} name="Days until it expires" value=${days} set=${setDays} type="number" min="1" required /><//>`;
 }
 
-export function Tokens() {
+export function Tokens({ refusal }) {
   const look = usePoll('v1/tokens?limit=1000', SLOWLY);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
-  return html`<div class="tools"><p class="wide soft">Programs can log in with a token in place of a password.</p><button class="main" onClick=${() => setDialog({ make: true })}>New token</button></div>
+  return html`<div class="tools"><p class="wide soft">Programs can log in with a token in place of a password.</p><${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New token<//></div>
     <${Loaded} of=${look}>${({ tokens }) => tokens.length === 0 ? html`<p class="empty">No tokens yet.</p>`
       : html`<table class="words"><thead><tr><th>User</th><th class="small">Token</th><th>Expires</th><td></td></tr></thead><tbody>${tokens.map((row) => html`<tr class="row" key=${row.token}>
           <td>${row.user}</td><td class="mono small">${row.token}</td><td title=${row.expires}>${row.expires.slice(0, 10)}</td>
-          <td class="number"><button class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the token ${row.token}`}>Remove</button></td></tr>`)}</tbody></table>`}<//>
+          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove the token ${row.token}`}>Remove<//></td></tr>`)}</tbody></table>`}<//>
     ${dialog?.make && html`<${NewToken} close=${close} made=${(secret) => { setDialog({ secret }); look.again(); }} />`}
     ${dialog?.secret && html`<${Dialog} title="The new token" close=${close}><p>It is shown only now. Keep it where only its program can read it.</p><pre>${dialog.secret}</pre>
       <menu><button class="main" onClick=${close}>Done</button></menu><//>`}

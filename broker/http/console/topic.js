@@ -1,4 +1,4 @@
-import { Command, Confirm, Dialog, Fact, Loaded, Problem, go, html, link, useFigures, usePoll, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Fact, Loaded, Problem, go, html, link, useFigures, usePoll, useRefusal, useState } from './parts.js';
 import { Records } from './records.js';
 import { send } from './api.js';
 import { bytes, rate, whole } from './text.js';
@@ -30,11 +30,12 @@ function Change({ topic, setting, close, done }) {
 
 function Settings({ topic, settings, done }) {
   const [all, setAll] = useState(false);
+  const refusal = useRefusal('alter-configs', `topic:${topic}`);
   const [changing, setChanging] = useState(null);
   const shown = all ? settings : settings.filter((each) => each.source !== 'default' || ['retention.ms', 'min.insync.replicas', 'max.message.bytes', 'cleanup.policy'].includes(each.name));
   return html`<table><thead><tr><th>Setting</th><th>Value</th><th class="small">Set for</th><td></td></tr></thead><tbody>${shown.map((each) => html`<tr class="row" key=${each.name}>
       <td title=${each.doc}>${each.name}</td><td class="mono">${each.value || html`<span class="soft">empty</span>`}</td><td class="soft small">${each.source === 'default' ? 'default' : `this ${each.source}`}</td>
-      <td class="number"><button onClick=${() => setChanging(each)} aria-label=${`Change ${each.name}`}>Change</button></td></tr>`)}</tbody></table>
+      <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(each)} aria-label=${`Change ${each.name}`}>Change<//></td></tr>`)}</tbody></table>
     <p><button onClick=${() => setAll(!all)}>${all ? 'Show the usual ones' : `Show all ${settings.length}`}</button></p>
     ${changing && html`<${Change} topic=${topic} setting=${changing} close=${() => setChanging(null)} done=${done} />`}`;
 }
@@ -50,10 +51,12 @@ function Traffic({ topic }) {
 export function Topic({ name, tab = 'records', query, setQuery }) {
   const look = usePoll(`v1/topics/${encodeURIComponent(name)}`, tab === 'records' ? 10000 : 2000);
   const [deleting, setDeleting] = useState(false);
-  return html`<div class="head"><h1>${name}</h1><button class="danger" onClick=${() => setDeleting(true)}>Delete</button></div>
+  const refusal = useRefusal('delete', `topic:${name}`);
+  return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//></div>
     <${Traffic} topic=${name} />
     <nav class="tabs" aria-label="Of this topic">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
     <${Loaded} of=${look}>${(topic) => tab === 'partitions' ? html`<${Partitions} partitions=${topic.partitions} />`
+      : tab === 'settings' && topic.settings_hidden ? html`<p class="empty">To see the settings, you need this: <code>ottla acl grant NAME describe-configs topic:${name}</code></p>`
       : tab === 'settings' ? html`<${Settings} topic=${name} settings=${topic.settings} done=${look.again} />`
       : tab === 'groups' ? (topic.groups.length === 0 ? html`<p class="empty">No group reads this topic.</p>`
         : html`<table><tbody>${topic.groups.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">${whole(each.lag)} records behind</td></tr>`)}</tbody></table>`)

@@ -1,4 +1,4 @@
-import { Command, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useState } from './parts.js';
+import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { bytes, rate, whole } from './text.js';
 
@@ -26,11 +26,14 @@ export function Topics({ query, setQuery }) {
   const { match = '', sort = 'topic', internal = '' } = query;
   const [after, setAfter] = useState([]);
   const [making, setMaking] = useState(false);
+  const ofCluster = useRefusal('create', 'cluster');
+  const ofTopics = useRefusal('create', 'topic');
+  const refusal = ofCluster === '' ? '' : ofTopics;
   const change = (more) => { setAfter([]); setQuery({ ...query, ...more }); };
   const place = after.length ? `&after=${encodeURIComponent(after[after.length - 1])}` : '';
   const look = usePoll(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}${place}`);
   const by = [sort, (name) => change({ sort: name })];
-  return html`<div class="head"><h1>Topics</h1><button class="main" onClick=${() => setMaking(true)}>New topic</button></div>
+  return html`<div class="head"><h1>Topics</h1><${Action} refusal=${refusal} class="main" onClick=${() => setMaking(true)}>New topic<//></div>
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => change({ match: event.target.value })} /></label>
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
     <${Loaded} of=${look}>${({ topics, total, next }) => total === 0

@@ -25,6 +25,7 @@ from ...security.accounts import LoginFailed
 from ...security.caller import SDK, Caller
 from ...security.http_logins import HINT, HttpLogins
 from ...security.plain import TooManyLogins
+from ...security.session_tokens import CONSOLE_LIFE_MS
 from ...security.trial import TEXT_MAX
 from ..problem import problem
 from ..streams import STREAM_PATH
@@ -202,6 +203,14 @@ class Entrance:
             ended = caller.has_ended or (caller.is_checked and not was_checked)
             if ended and request.path != STREAM_PATH and request.transport is not None:
                 request.transport.abort()
+
+    async def open_session(self, request: web.Request) -> web.Response:
+        """Return a token for the console to a client that has sent its password."""
+        login = current_caller().login
+        if login is None or not login.by_password:
+            return _unauthorized(request, "the user or the password is missing or wrong")
+        answer = {"token": self._logins.console_token(login), "expires_s": CONSOLE_LIFE_MS // 1000}
+        return web.json_response(answer, headers={"Cache-Control": "no-store"})
 
     async def log_in(self, request: web.Request) -> web.Response:
         """Answer a message of a client that logs in."""

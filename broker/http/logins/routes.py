@@ -76,6 +76,7 @@ ROUTES: Mapping[tuple[str, str], Rule | OfCluster] = {
     ("POST", f"{_QUEUE}/leases"): Rule.IN_CALLERS_NAME,
     ("POST", f"{_QUEUE}/leases/settle"): Rule.IN_CALLERS_NAME,
     ("GET", "/v1/session"): Rule.IN_CALLERS_NAME,
+    ("POST", "/v1/session"): Rule.IN_CALLERS_NAME,
     ("GET", "/openapi.json"): Rule.IN_CALLERS_NAME,
     # people, and the console
     ("GET", "/v1/cluster"): OfCluster("describe"),

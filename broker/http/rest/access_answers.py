@@ -112,9 +112,13 @@ class NewToken(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class NewSecret(msgspec.Struct):
-    """The text with which a program logs in: ``Authorization: Bearer SECRET``. It is shown only now."""
+    """The text with which a program logs in: ``Authorization: Bearer SECRET``. It is shown only now.
+
+    ``token`` is the id with which the token is listed and removed.
+    """
 
     secret: str
+    token: str
 
 
 # --- permissions -----------------------------------------------------------------------------------------------------

@@ -149,13 +149,14 @@ class Setting(msgspec.Struct, kw_only=True):
 
 
 class TopicState(msgspec.Struct, kw_only=True):
-    """A topic with its partitions and settings."""
+    """A topic with its partitions and settings. Those are hidden from callers without ``describe-configs``."""
 
     topic: str
     topic_id: str
     partitions: list[PartitionRow]
     settings: list[Setting]
     groups: list[GroupLag]
+    settings_hidden: bool = False
 
 
 class NewTopic(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

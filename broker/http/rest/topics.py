@@ -83,9 +83,11 @@ def _groups(door: RestDoor, found: TopicFigures | None) -> list[GroupLag]:
 
 
 async def show_topic(door: RestDoor, query: Nothing, *, topic: str) -> TopicState:
-    """Return one topic with its partitions and settings."""
+    """Return one topic with its partitions, and its settings if the caller may see them."""
     admin = await door.admin()
-    described, configs = await admin.describe_topic(topic, current=True), await admin.topic_config(topic)
+    described = await admin.describe_topic(topic, current=True)
+    hidden = not door.may_see("topic", topic, "describe-configs")
+    configs = () if hidden else await admin.topic_config(topic)
     now = await door.around.figures.now()
     return TopicState(
         topic=described.name,
@@ -95,6 +97,7 @@ async def show_topic(door: RestDoor, query: Nothing, *, topic: str) -> TopicStat
             Setting(name=entry.name, value=entry.value, source=entry.source, doc=entry.says) for entry in configs
         ],
         groups=_groups(door, now.topics.get(topic)),
+        settings_hidden=hidden,
     )
 
 

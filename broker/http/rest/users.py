@@ -2,7 +2,10 @@
 
 from datetime import UTC, datetime
 
+from ottla.client.administration.security_admin import id_of_token
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.errors import OttlaError
+from ottla.raft.metadata.security.acl_decisions import CLUSTER
 
 from ...security.access import is_private
 from ..logins.entrance import TLS_REQUIRED, current_caller
@@ -25,7 +28,7 @@ async def list_users(door: RestDoor, query: PartQuery) -> UserList:
 async def add_user(door: RestDoor, query: Nothing, body: NewUser) -> Done:
     """Add a user."""
     _check_nobody_reads_this()
-    await (await door.admin()).add_user(body.user, body.password, is_super=body.is_super)
+    await (await door.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
 
@@ -35,7 +38,8 @@ async def change_user(door: RestDoor, query: Nothing, body: UserChanges, *, user
         raise ValueError("name a password, or whether the user is a super user")
     if body.password is not None:
         _check_nobody_reads_this()
-    await (await door.admin()).change_user(user, password=body.password, is_super=body.is_super)
+        _check_old_password(user)
+    await (await door.admin()).change_user(user, password=body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
 
@@ -61,13 +65,27 @@ async def list_tokens(door: RestDoor, query: PartQuery) -> TokenList:
 async def add_token(door: RestDoor, query: Nothing, body: NewToken) -> NewSecret:
     """Make a token, and return it. Nobody can find it out later."""
     _check_nobody_reads_this()
-    return NewSecret(await (await door.admin()).add_token(body.user, expires_s=body.expires_s))
+    secret = await (await door.admin()).add_token(body.user, expires_s=body.expires_s)
+    return NewSecret(secret, id_of_token(secret))
 
 
 async def remove_token(door: RestDoor, query: Nothing, *, token: str) -> Done:
     """Remove the token with this id."""
     await (await door.admin()).remove_token(token)
     return Done(True)
+
+
+def _check_old_password(user: str) -> None:
+    """Raise OttlaError if users change their own password without the old one. Other nodes cannot check this."""
+    caller = current_caller()
+    if caller.principal != f"User:{user}" or (caller.login is not None and caller.login.by_password):
+        return
+    if not caller.is_permitted("alter", "cluster", CLUSTER):
+        raise OttlaError(
+            "to change your own password, log in with the old one.",
+            code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code,
+            hint="Send it in place of the token: curl -u USER",
+        )
 
 
 def _check_nobody_reads_this() -> None:

@@ -11,6 +11,7 @@ import yaml
 from ottla.cli.generate.prometheus import RULES
 
 DAY_S = 86_400
+TOKEN = 'ottla_token_expires_seconds{user="a",token="59c7"}'
 
 
 def histogram(name: str, labels: str, slowest: str) -> dict[str, str]:
@@ -47,6 +48,8 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaDiskFull", 10, {"ottla_disk_room_bytes": "100000000000-50000000"}, None),
     ("OttlaCertificateExpires", 10, {"ottla_tls_expires_seconds": str(20 * DAY_S)}, {}),
     ("OttlaCertificateExpires", 10, {"ottla_tls_expires_seconds": str(22 * DAY_S)}, None),
+    ("OttlaTokenExpires", 1440, {TOKEN: str(6 * DAY_S)}, {"user": "a", "token": "59c7"}),
+    ("OttlaTokenExpires", 1440, {TOKEN: str(8 * DAY_S)}, None),
     ("OttlaMixedReleases", 7 * 1440, releases("1.0", "1.0", "1.1"), {}),
     ("OttlaMixedReleases", 7 * 1440, releases("1.1", "1.1"), None),
     ("OttlaUpgradeUnfinished", 7 * 1440, {"ottla_release_level": "2", "ottla_cluster_level": "1"}, {}),
