@@ -27,12 +27,21 @@ from .http.console_pages import ConsolePages
 from .http.guard import note_speech
 from .http.logins.client_streams import ClientStreams
 from .http.logins.entrance import Entrance, current_caller
-from .http.logins.routes import CA_PATH, LOGIN_PATH, REGISTRY_PATH, REST, SCHEMA_METHODS, SCHEMA_PATHS
+from .http.logins.routes import (
+    CA_PATH,
+    LOGIN_PATH,
+    REGISTRY_PATH,
+    REST,
+    SCHEMA_METHODS,
+    SCHEMA_PATHS,
+    WORKER_CERTIFICATES_PATH,
+)
 from .http.measuring import measuring
 from .http.problem import problem, problems
 from .http.quotas import within_quota
 from .http.session import show_session
 from .http.streams import STREAM_PATH, InflightBudget
+from .http.worker_certificates import WorkerCertificates
 from .http_listener import HttpListener
 from .lifecycle.assembly import Parts
 from .lifecycle.self_report import SelfReport
@@ -142,6 +151,7 @@ class HttpDoor:
         app.router.add_get(STREAM_PATH, self._stream)
         app.router.add_post(LOGIN_PATH, self._log_in)
         app.router.add_get(CA_PATH, self._ca)
+        app.router.add_post(WORKER_CERTIFICATES_PATH, partial(self._certify_worker, WorkerCertificates()))
         pages = ConsolePages(lambda read: asyncio.to_thread(read))
         app.router.add_get("/", partial(self._console, pages))
         app.router.add_get("/console/{version}/{name:.+}", pages.file)
@@ -308,6 +318,12 @@ class HttpDoor:
         if (parts := self._ready_parts()) is not None:
             parts.sdk_doors.prepare()
         return await pages.index(request)
+
+    async def _certify_worker(self, issuer: WorkerCertificates, request: web.Request) -> web.StreamResponse:
+        if (parts := self._ready_parts()) is None:
+            return self._not_ready()
+        certificates = self._node.certificates
+        return await issuer.issue(request, current_caller(), certificates, parts.manager.image, parts.sdk_doors.ask)
 
     async def _session(self, request: web.Request) -> web.StreamResponse:
         return self._not_ready() if self._ready_parts() is None else show_session(current_caller(), request)

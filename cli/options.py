@@ -76,6 +76,13 @@ OutputOption = Annotated[Output, typer.Option("-o", "--output", help="Format of 
 Yes = Annotated[bool, typer.Option("-y", "--yes", help="Do not ask for confirmation.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing.")]
 Topic = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
+TlsCert = Annotated[
+    str | None, typer.Option(metavar="FILE", help="Certificate of the port. Default: one that the cluster issues")
+]
+TlsKey = Annotated[str | None, typer.Option(metavar="FILE", help="Its key, unless that is in the same file.")]
+TlsNames = Annotated[
+    str | None, typer.Option(metavar="NAME,...", help="More names for the certificate that the cluster issues.")
+]
 Watch = Annotated[bool, typer.Option("-w", "--watch", help="Repeat every second until Ctrl-C.")]
 Partitions = Annotated[int | None, typer.Option("-p", "--partitions", min=1, help="Number of partitions.")]
 DevDirectory = Annotated[

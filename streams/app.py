@@ -194,20 +194,29 @@ class App(Queries):
             asyncio.run(self.serve(servers))
 
     async def serve(
-        self, servers: str = "127.0.0.1:7080", *, http: str | None = None, data: str = "ottla-streams"
+        self,
+        servers: str = "127.0.0.1:7080",
+        *,
+        http: str | None = None,
+        data: str = "ottla-streams",
+        tls_cert: str | None = None,
+        tls_key: str | None = None,
+        tls_names: str | None = None,
     ) -> None:
         """Run one worker in a program's own event loop, until it is cancelled.
 
         ``http`` is an address for its metrics. In the directory ``data`` a worker keeps its stores and its identity.
-        Raises StepFailed, and errors of the client.
+        The other arguments are the options of `ottla streams run`. Raises StepFailed, and errors of the client.
         """
+        from ottla.client.cluster.worker_port import tls_options
+
         from .worker import Worker
 
         if is_loading.get():
             raise ConfigError(
                 "the file runs its application while it is loaded.", hint='Put this behind: if __name__ == "__main__":'
             )
-        await Worker(self, servers, http, data).run()
+        await Worker(self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names)).run()
 
     def test(self, *, partitions: int = 1, seed: int = 0) -> "World":
         """Create a world in which the application runs without a cluster, on virtual time. See ``testing``."""

@@ -4,19 +4,21 @@ import errno
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.client import ConfigError, OttlaError
+from ottla.client.cluster.worker_port import WorkerTls, serving, while_authorized
 
 from .figures import Figures
 from .queries.problems import problems
 
 log = logging.getLogger("ottla.streams")
 
-Check = Callable[[str | None, str], Awaitable[object]]
-"""Takes the header ``authorization`` of a request, and the IP address of its sender."""
+Check = Callable[..., Awaitable[object]]
+"""Takes the header ``authorization`` of a request, the IP address of its sender, and the keyword ``has_tls``."""
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 LAST_REQUESTS_S = 1.0
 """A worker that stops waits this long for requests that are not answered yet."""
@@ -38,11 +40,12 @@ async def http_port(
     *,
     or_any: bool = False,
     check: Check | None = None,
+    tls: WorkerTls | None = None,
 ) -> AsyncIterator[str]:
     """Serve /metrics, /health/live and other routes, and return the port's address.
 
     With ``or_any``, another port is used if this one is taken. ``check`` raises an error for a caller who may not use
-    the port. Raises ConfigError, and OTTLA-CANNOT-LISTEN.
+    the port, also while a request waits or streams. Raises ConfigError, and OTTLA-CANNOT-LISTEN.
     """
 
     async def metrics(request: web.Request) -> web.Response:
@@ -53,18 +56,19 @@ async def http_port(
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        if check is not None and request.path != "/health/live":
-            await check(request.headers.get("authorization"), request.remote or "")
-        return await handler(request)
+        if check is None or request.path == "/health/live":
+            return await handler(request)
+        authorize = partial(check, request.headers.get("authorization"), request.remote or "", has_tls=request.secure)
+        await authorize()
+        return await while_authorized(request, handler, authorize)
 
     served = web.Application(middlewares=[problems, guard])
     served.add_routes([web.get("/metrics", metrics), web.get("/health/live", live), *routes])
     runner = web.AppRunner(served, access_log=None, shutdown_timeout=LAST_REQUESTS_S, handler_cancellation=True)
-    await runner.setup()
-    host, port = parse_address(address)
-    try:
+    host, number = parse_address(address)
+    async with serving(runner, tls) as port:
         try:
-            await web.TCPSite(runner, host, port).start()
+            await port.open(host, number)
         except OSError as error:
             if not or_any or error.errno != errno.EADDRINUSE:
                 raise OttlaError(
@@ -72,8 +76,5 @@ async def http_port(
                     code="OTTLA-CANNOT-LISTEN",
                     hint="Use another address with --http.",
                 ) from error
-            await web.TCPSite(runner, host, 0).start()
-        bound = runner.addresses[0]
-        yield f"{bound[0]}:{bound[1]}"
-    finally:
-        await runner.cleanup()
+            await port.open(host, 0)
+        yield "{}:{}".format(*port.address)

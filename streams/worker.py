@@ -11,6 +11,7 @@ from aiohttp import ClientSession, web
 
 from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, connect
 from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
 
 from .app import App
 from .assignor import TaskAssignor, Told
@@ -18,7 +19,7 @@ from .client_parts import GroupInputs, ProducerOutputs, TransactionLedger
 from .engine import Engine, wall_clock_ms
 from .figures import Figures
 from .heartbeats import kept_alive
-from .http_port import http_port
+from .http_port import http_port, parse_address
 from .queries.answers import Answers
 from .queries.events import Events
 from .queries.others import OtherWorkers
@@ -64,12 +65,14 @@ class Worker:
         http: str | None = "",
         data: str = DEFAULT_DIRECTORY,
         identity: str | None = None,
+        tls: TlsOptions | None = None,
     ) -> None:
         if not app.graph.sources:
             raise ConfigError("the application reads no topic.", hint='Begin with app.stream("topic").')
         self._app = app
         self._servers = servers
         self._http = http
+        self._tls = tls
         self._data = Path(data)
         self._identity = identity
         self._name = identity or f"{app.name}-{uuid.uuid4().hex}"
@@ -115,7 +118,8 @@ class Worker:
                 run_beside(self._roster.follow(client, app.name), opened)
             visitors = Visitors(client.cluster)
             session = await opened.enter_async_context(ClientSession())
-            self._others = OtherWorkers(self._roster, session, visitors.headers)
+            tls = WorkerTls(visitors, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
+            self._others = OtherWorkers(self._roster, session, visitors.headers, tls)
             self.engine = engine = await self._make_engine(client, consumer, partitions, opened)
             routes: Sequence[web.RouteDef] = ()
             if isinstance(engine, StateEngine) and app.graph.stores:
@@ -124,7 +128,9 @@ class Worker:
             if self._http is not None:
                 figures = Figures(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
                 check = partial(visitors.check, operation="read", resource=f"group:{app.name}", is_strict=False)
-                port = http_port(self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check)
+                port = http_port(
+                    self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check, tls=tls
+                )
                 self.address = await opened.enter_async_context(port)
                 log.info("%s: metrics at http://%s/metrics", app.name, self.address)
             else:
@@ -137,7 +143,9 @@ class Worker:
             standbys = self._standbys
             stores = {store.name: store.meaning for store in app.graph.stores.values()}
             self._announcer = Announcer(
-                client, lambda: description.entry(engine, standbys.ready if standbys else ()), stores
+                client,
+                lambda: description.entry(engine, standbys.ready if standbys else (), has_tls=tls.context is not None),
+                stores,
             )
             run_beside(self._announcer.run(), opened)
             first = app.graph.topics[0], 0

@@ -74,6 +74,19 @@ class Port:
             loop.add_reader(listening, self._accept, listening)
         return int(self._listening[0].getsockname()[1])
 
+    @property
+    def address(self) -> tuple[str, int]:
+        """The IP address and the port of the first socket that listens."""
+        host, port, *_ = self._listening[0].getsockname()
+        return host, port
+
+    def adopt(self, bound: socket.socket) -> None:
+        """Accept the connections of a socket that listens already. Its owner still closes it."""
+        listening = bound.dup()
+        listening.setblocking(False)
+        self._listening.append(listening)
+        asyncio.get_running_loop().add_reader(listening, self._accept, listening)
+
     def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
         """Look at the first bytes of all connections from now on, and answer TLS. No connection is lost.
 

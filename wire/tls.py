@@ -3,8 +3,13 @@
 import asyncio
 import hashlib
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
+
+WORKER_URI = "urn:ottla-worker:"
+"""So begin the names of workers in certificates of a cluster's own CA. The cluster's id and the group follow."""
+_APPLICATION_VERIFICATION = 50
+"""OpenSSL's code for a certificate that the application refuses."""
 
 
 class ServerContext(ssl.SSLContext):
@@ -24,6 +29,24 @@ def certified_user(transport: asyncio.BaseTransport | None) -> str:
         return ""
     shown = transport.get_extra_info("peercert")
     return context.user_of(shown) if shown else ""
+
+
+def require_uris(context: ssl.SSLContext, accepts: Callable[[Sequence[str]], bool], problem: str) -> None:
+    """Let the handshakes of a client's context fail with ``problem`` unless the server's URIs are accepted.
+
+    This applies to asyncio's connections, before the client sends anything.
+    """
+
+    class Checked(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            super().do_handshake()
+            names = (self.getpeercert() or {}).get("subjectAltName", ())
+            if not accepts([str(name[1]) for name in names if name[0] == "URI"]):
+                error = ssl.SSLCertVerificationError(f"the certificate is refused: {problem}")
+                error.verify_code, error.verify_message = _APPLICATION_VERIFICATION, problem
+                raise error
+
+    context.sslobject_class = Checked
 
 
 def has_tls(transport: asyncio.BaseTransport) -> bool:

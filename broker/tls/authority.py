@@ -15,14 +15,16 @@ from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_public_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 SECRET_BYTES_MIN = 32
 """A shorter secret is refused, because everybody who has the CA's certificate can test guesses of it."""
 LIFE = timedelta(days=90)
+WORKER_LIFE = timedelta(days=1)
 EARLIER = timedelta(hours=1)
 """Certificates are valid from this time before they were made, for machines whose clocks are behind."""
 _BEGINS, _ENDS = datetime(2024, 1, 1, tzinfo=UTC), datetime(2049, 12, 31, tzinfo=UTC)
@@ -85,10 +87,30 @@ def authority_of(secret: bytes) -> Authority:
 
 def node_certificate(authority: Authority, subject: str, names: Iterable[str], uri: str, now: datetime) -> bytes:
     """Return a new key and its certificate for a server, as PEM. ``names`` are host names and IP addresses."""
+    return _issue(authority, subject, ExtendedKeyUsageOID.SERVER_AUTH, _alternatives(names, uri), now, LIFE)
+
+
+def worker_key(pem: str) -> ec.EllipticCurvePublicKey | None:
+    """Return the public key in a text, or None if it has none of the curve P-256."""
+    try:
+        key = load_pem_public_key(pem.encode())
+    except (ValueError, UnsupportedAlgorithm):
+        return None
+    return key if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1) else None
+
+
+def worker_certificate(
+    authority: Authority, key: ec.EllipticCurvePublicKey, subject: str, names: Iterable[str], uri: str, now: datetime
+) -> bytes:
+    """Return the certificate for the key of a worker's port, as PEM."""
+    purpose = ExtendedKeyUsageOID.SERVER_AUTH
+    return _certify(authority, key, subject, purpose, _alternatives(names, uri), now, WORKER_LIFE)
+
+
+def _alternatives(names: Iterable[str], uri: str) -> x509.SubjectAlternativeName:
     alternatives: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
     alternatives += [found for name in sorted(set(names)) if (found := _general_name(name)) is not None]
-    extension = x509.SubjectAlternativeName(alternatives)
-    return _issue(authority, subject, ExtendedKeyUsageOID.SERVER_AUTH, extension, now, LIFE)
+    return x509.SubjectAlternativeName(alternatives)
 
 
 def client_certificate(authority: Authority, user: str, now: datetime, life: timedelta) -> bytes:
@@ -105,25 +127,36 @@ def _issue(
     life: timedelta,
 ) -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
+    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return secret + _certify(authority, key.public_key(), subject, purpose, names, now, life)
+
+
+def _certify(
+    authority: Authority,
+    key: ec.EllipticCurvePublicKey,
+    subject: str,
+    purpose: x509.ObjectIdentifier,
+    names: x509.SubjectAlternativeName | None,
+    now: datetime,
+    life: timedelta,
+) -> bytes:
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
     builder = (
         x509.CertificateBuilder()
         .subject_name(_name(subject))
         .issuer_name(authority.certificate.subject)
-        .public_key(key.public_key())
+        .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - EARLIER)
         .not_valid_after(min(now + life, _ENDS))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([purpose]), critical=False)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
         .add_extension(issuer, critical=False)
     )
     if names is not None:
         builder = builder.add_extension(names, critical=False)
-    certificate = builder.sign(authority.key, SHA256())
-    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return secret + certificate.public_bytes(Encoding.PEM)
+    return builder.sign(authority.key, SHA256()).public_bytes(Encoding.PEM)
 
 
 def _name(common_name: str) -> x509.Name:

@@ -1,4 +1,4 @@
-"""Makes a node's certificate, in a short process: python -m ottla.broker.tls.issue, with an Order on standard input.
+"""Makes a certificate in a short process: python -m ottla.broker.tls.issue, with an Order on standard input.
 
 So a node that runs never loads ``cryptography``.
 """
@@ -14,6 +14,7 @@ import msgspec
 
 CA_FILE, NODE_FILE = "ca.pem", "node.pem"
 TIMEOUT_S = 60.0
+BAD_KEY = "the public key is none of the curve P-256 as PEM"
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -26,6 +27,7 @@ class Order(msgspec.Struct, frozen=True):
     names: list[str]
     uri: str
     mark: str = ""  # the first line of ``node.pem``
+    worker_key: str | None = None  # a public key. No file is written, and its certificate goes to standard output
 
     def __repr__(self) -> str:
         return f"Order({self.directory!r}, {self.names!r})"
@@ -34,11 +36,16 @@ class Order(msgspec.Struct, frozen=True):
 class NotIssued(Exception):
     """The process could not make the certificate. The message has the reason."""
 
+    @property
+    def is_bad_key(self) -> bool:
+        """Whether the reason is the public key of a worker."""
+        return str(self) == BAD_KEY
 
-def issue(order: Order, mark: str) -> None:
+
+def issue(order: Order, mark: str = "") -> str:
     """Let another process make a certificate, and wait for it. Blocks. Raises NotIssued.
 
-    ``mark`` becomes the first line of the file.
+    ``mark`` becomes the first line of the file. Returns the certificate if it is that of a worker.
     """
     order = msgspec.structs.replace(order, mark=mark)
     command = [sys.executable, "-P", "-m", "ottla.broker.tls.issue"]
@@ -49,13 +56,20 @@ def issue(order: Order, mark: str) -> None:
     if ran.returncode != 0:
         lines = ran.stderr.decode(errors="replace").strip().splitlines()
         raise NotIssued(lines[-1][:500] if lines else f"its process ended with {ran.returncode}")
+    return ran.stdout.decode()
 
 
 def make(order: Order) -> None:
     """Make the certificate in this process. Raises ValueError, OSError."""
-    from .authority import authority_of, node_certificate
+    from .authority import authority_of, node_certificate, worker_certificate, worker_key
 
     authority = authority_of(order.secret)
+    if order.worker_key is not None:
+        if (key := worker_key(order.worker_key)) is None:
+            raise ValueError(BAD_KEY)
+        made = worker_certificate(authority, key, order.subject, order.names, order.uri, datetime.now(UTC))
+        sys.stdout.buffer.write(made)
+        return
     made = node_certificate(authority, order.subject, order.names, order.uri, datetime.now(UTC))
     directory = Path(order.directory)
     directory.mkdir(mode=0o700, exist_ok=True)

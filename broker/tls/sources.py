@@ -106,6 +106,10 @@ class OwnCertificate:
         """See Source.has_news."""
         return (now is None or self._is_due(now)) and self._now_ms() >= self._again_ms
 
+    def certify_worker(self, public_key: str, names: list[str], uri: str) -> str:
+        """Return a certificate of the same CA for the port of a worker, as PEM. Raises NotIssued."""
+        return issue(Order(self._order.secret, None, "", "Ottla worker", names, uri, worker_key=public_key))
+
     def _is_due(self, found: Loaded) -> bool:
         return self._now_ms() >= found.expires_ms - RENEWED_MS
 

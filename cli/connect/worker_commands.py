@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Watch, Yes, examples
+from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
 from ..output import Output
 
 Group = Annotated[
@@ -57,11 +57,16 @@ def _start(
             help="Beyond loopback: a directory, env:NAME or MODULE:NAME that connectors may use; may be repeated.",
         ),
     ] = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_names: TlsNames = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
+    from ottla.client.cluster.worker_port import tls_options
+
     from .start import start
 
-    start(servers, group, http, secret_file, allow or [])
+    start(servers, group, http, secret_file, allow or [], tls_options(tls_cert, tls_key, tls_names))
 
 
 def _apply(

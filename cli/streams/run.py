@@ -6,6 +6,7 @@ import logging
 import signal
 import sys
 
+from ottla.client.cluster.worker_port import TlsOptions
 from ottla.streams.http_port import parse_address
 from ottla.streams.worker import Worker
 
@@ -21,23 +22,28 @@ PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None)
 
 
-def run(program: str, workers: int, http: str | None, data: str, servers: str) -> int:
+def run(program: str, workers: int, http: str | None, data: str, servers: str, tls: TlsOptions | None = None) -> int:
     """Run the application until a signal ends it, or a worker fails. Returns the exit code."""
     app = load_app(program)
     if http not in (None, OFF):
         parse_address(http)
     if workers > 1:
-        return run_async(_run_processes(program, workers, http, data, servers))
+        return run_async(_run_processes(program, workers, http, data, servers, tls))
     logging.basicConfig(format="%(asctime)s %(message)s", level=logging.INFO)
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
     with advised(servers):
-        run_async(Worker(app, servers, None if http == OFF else http or "", data).run())
+        run_async(Worker(app, servers, None if http == OFF else http or "", data, tls=tls).run())
     return EXIT_DONE
 
 
-async def _run_processes(program: str, workers: int, http: str | None, data: str, servers: str) -> int:
+async def _run_processes(
+    program: str, workers: int, http: str | None, data: str, servers: str, tls: TlsOptions | None
+) -> int:
     """Run each worker in a process. If one ends by itself, stop the others and return its exit code."""
     command = [sys.executable, "-m", "ottla.cli.main", "streams", "run", program, "--servers", servers, "--data", data]
+    if tls is not None:
+        given = {"--tls-cert": tls.cert, "--tls-key": tls.key, "--tls-names": ",".join(tls.names)}
+        command += [f"{flag}={value}" for flag, value in given.items() if value]
     running = [
         asyncio.create_task(_keep_running(number + 1, [*command, *http_of(number, http)])) for number in range(workers)
     ]

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Watch, Yes, examples
+from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
 from ..output import Output
 
 WORKERS_MAX = 256
@@ -73,11 +73,16 @@ def _run(
     data: Annotated[
         str, typer.Option(metavar="DIR", help="Directory in which workers keep their stores.")
     ] = "ottla-streams",
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_names: TlsNames = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> int:
+    from ottla.client.cluster.worker_port import tls_options
+
     from .run import run
 
-    return run(program, workers, http, data, servers)
+    return run(program, workers, http, data, servers, tls_options(tls_cert, tls_key, tls_names))
 
 
 def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:

@@ -2,8 +2,10 @@
 
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+
+from ottla.wire.tls import WORKER_URI, require_uris
 
 from ..errors import ConfigError
 
@@ -38,6 +40,7 @@ def tls_context(
         return None
     context = ssl.create_default_context() if ca == MACHINE else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    require_uris(context, _is_no_worker, "it is that of a worker, not of a node")
     if ca != MACHINE:
         _trust(context, ca, saved_ca)
     if cert is not None:
@@ -45,6 +48,10 @@ def tls_context(
     elif key is not None:
         raise ConfigError("the key of a client certificate is given, but no certificate.", hint="Give cert, too.")
     return context
+
+
+def _is_no_worker(uris: Sequence[str]) -> bool:
+    return not any(uri.startswith(WORKER_URI) for uri in uris)
 
 
 def _trust(context: ssl.SSLContext, ca: str | Path | None, saved_ca: str | None) -> None:

@@ -3,8 +3,11 @@
 import asyncio
 import hashlib
 import ipaddress
+import ssl
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 import aiohttp
 
@@ -12,12 +15,19 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, error_for
+from .login import cause_of
 from .metadata import Cluster
+from .tls import scheme_of, tls_problem
 
 SESSION_PATH = "/v1/session"
 ANSWER = aiohttp.ClientTimeout(total=5.0)
-REMEMBERED_S = 10.0
+REMEMBERED_S = 1.0
+OPEN_REMEMBERED_S = 10.0
+"""In mode ``open`` there is no permission to lose."""
 REMEMBERED_MAX = 1_000
+TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
+
+_Key = tuple[bytes, str, str, str]
 
 
 class Visit(NamedTuple):
@@ -29,33 +39,59 @@ class Visit(NamedTuple):
 
 
 class Visitors:
-    """Asks the nodes about the callers of this program. An answer counts for ten seconds."""
+    """Asks the nodes about the callers of this program. An answer counts for a second."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._known: dict[tuple[bytes, str, str, str], tuple[float, Visit]] = {}
+        self._known: dict[_Key, tuple[float, Visit]] = {}
+        self._asking: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
         self._mode = ""  # the last one that is known
+        self.is_tls_required = False  # by the last answer: the cluster refuses plain text from other machines
+
+    @property
+    def tls(self) -> ssl.SSLContext | None:
+        """The context with which this program connects to nodes."""
+        return self._cluster.tls
+
+    @property
+    def is_secured(self) -> bool:
+        """Whether the cluster is known to have left mode ``open``."""
+        return self._mode not in ("", "open")
 
     async def check(
-        self, authorization: str | None, host: str, operation: str, resource: str, *, is_strict: bool = True
+        self,
+        authorization: str | None,
+        host: str,
+        operation: str,
+        resource: str,
+        *,
+        is_strict: bool = True,
+        has_tls: bool = False,
     ) -> Visit:
         """Return who the caller is, if it may do this in the cluster.
 
         ``authorization`` is the HTTP header of its request, and ``host`` its IP address. In mode ``trial``, everybody
-        may unless ``is_strict``. Raises AuthenticationFailed, NotAuthorized, and ConnectFailed if no node answers.
+        may unless ``is_strict``. Raises AuthenticationFailed, NotAuthorized, OTTLA-TLS-REQUIRED, and ConnectFailed if
+        no node answers.
         """
-        if (authorization or "").lower().startswith("basic ") and not _is_loopback(host):
-            raise AuthenticationFailed("a password is accepted only from this machine.", hint="Send a token.")
-        digest = hashlib.sha256((authorization or "").encode()).digest()
-        key, now_s = (digest, host, operation, resource), asyncio.get_running_loop().time()
-        known = self._known.get(key)
-        if known is not None and now_s < known[0]:
-            visit = known[1]
-        else:
-            visit = await self._ask(authorization, {"operation": operation, "resource": resource, "host": host})
-            if len(self._known) >= REMEMBERED_MAX:
-                self._known.clear()
-            self._known[key] = now_s + REMEMBERED_S, visit
+        is_private = has_tls or is_loopback(host)
+        if _is_password(authorization) and not is_private:
+            why = "a password is accepted only from this machine, or over TLS."
+            raise AuthenticationFailed(why, hint="Use https.")
+        key = hashlib.sha256((authorization or "").encode(errors="replace")).digest(), host, operation, resource
+        async with self._asking.setdefault(key, asyncio.Lock()):  # requests of one caller share a question
+            clock = asyncio.get_running_loop().time
+            until_s, visit = self._known.get(key, (0.0, None))
+            if visit is None or clock() >= until_s:
+                visit = await self._ask(authorization, {"operation": operation, "resource": resource, "host": host})
+                if len(self._known) >= REMEMBERED_MAX:
+                    self._known.clear()
+                self._known[key] = clock() + (OPEN_REMEMBERED_S if visit.mode == "open" else REMEMBERED_S), visit
+        if self.is_tls_required and not is_private:
+            hint = "Use https, and the cluster's CA: ottla cert ca"
+            raise OttlaError(
+                "this cluster accepts logins from other machines only over TLS.", code=TLS_REQUIRED, hint=hint
+            )
         if not visit.allowed and (is_strict or visit.mode != "trial"):
             why = f"User:{visit.user} may not {operation} {resource}"
             raise error_for(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, why)
@@ -68,32 +104,69 @@ class Visitors:
                 return await self._cluster.authorization(Address(broker.host, broker.port))
         return {}
 
-    async def _ask(self, authorization: str | None, query: dict[str, str]) -> Visit:
-        headers = {} if authorization is None else {"Authorization": authorization}
+    async def mode(self) -> str:
+        """Return the cluster's mode. Raises AuthenticationFailed, and ConnectFailed if no node answers."""
+        return (await self._session(await self.headers(), {})).mode
+
+    async def request(
+        self, method: str, path: str, headers: Mapping[str, str], **options: Any
+    ) -> tuple[int, dict[str, Any]]:
+        """Send an HTTP request to some node, and return status and document. Raises ConnectFailed."""
         problems: list[tuple[str, str]] = []
         async with aiohttp.ClientSession(timeout=ANSWER) as session:
             for broker in list(self._cluster.brokers.values()):
                 address = str(Address(broker.host, broker.port))
+                if _is_password(headers.get("Authorization")) and self.tls is None and not is_loopback(broker.host):
+                    problems.append((address, "a password is not sent there without TLS; send a token"))
+                    continue
+                url = f"{scheme_of(self.tls)}://{address}{path}"
                 try:
-                    async with session.get(f"http://{address}{SESSION_PATH}", params=query, headers=headers) as answer:
-                        if answer.status == 401:
-                            raise AuthenticationFailed("the login is missing or wrong.", hint="Send a token.")
-                        if answer.status == 404:
-                            return Visit(None, "open", True)  # a release without users
-                        if answer.status == 200:
-                            found = await answer.json()
-                            self._mode = found["mode"]
-                            return Visit(found["user"], found["mode"], found["allowed"])
+                    async with session.request(
+                        method, url, headers=headers, ssl=self.tls or True, allow_redirects=False, **options
+                    ) as answer:
+                        if answer.status < 500:
+                            return answer.status, await answer.json(content_type=None)
                         problems.append((address, f"HTTP status {answer.status}"))
-                except (aiohttp.ClientError, TimeoutError, OSError) as error:
-                    problems.append((address, str(error) or "no answer in time"))
-        if authorization is None and self._mode == "open":
-            return Visit(None, "open", True)
+                except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+                    problems.append((address, tls_problem(cause_of(error)) or str(error) or "no answer in time"))
         raise ConnectFailed(problems)
 
+    async def _ask(self, authorization: str | None, query: dict[str, str]) -> Visit:
+        if authorization is not None:
+            return await self._session({"Authorization": authorization}, query)
+        try:
+            mode = (await self._session({}, query)).mode
+        except ConnectFailed:
+            if self._mode != "open":
+                raise
+            mode = "open"
+        if mode == "on":  # the node has taken this program's client certificate for the caller's login
+            raise _not_logged_in()
+        return Visit(None, mode, True)
 
-def _is_loopback(host: str) -> bool:
+    async def _session(self, headers: Mapping[str, str], query: dict[str, str]) -> Visit:
+        status, found = await self.request("GET", SESSION_PATH, headers, params=query)
+        if status == 401:
+            raise _not_logged_in()
+        if status == 404:
+            return Visit(None, "open", True)  # a release without users
+        if status != 200:
+            raise ConnectFailed([("the cluster", str(found.get("detail", f"HTTP status {status}")))])
+        self._mode, self.is_tls_required = found["mode"], found.get("tls_required", False)
+        return Visit(found["user"], found["mode"], found.get("allowed", False))
+
+
+def _not_logged_in() -> AuthenticationFailed:
+    return AuthenticationFailed("the login is missing or wrong.", hint="Send a token.")
+
+
+def _is_password(authorization: str | None) -> bool:
+    return (authorization or "").lower().startswith("basic ")
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a name or an IP address leads to this machine only."""
     try:
-        return ipaddress.ip_address(host).is_loopback
+        return host == "localhost" or ipaddress.ip_address(host.strip("[]")).is_loopback
     except ValueError:
         return False

@@ -6,10 +6,11 @@ from collections.abc import Collection
 from pathlib import Path
 
 from ottla.client import connect
-from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.visitors import Visitors, is_loopback
+from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
 
 from .groups import Group
-from .rest.access import is_loopback, read_secret
+from .rest.access import read_secret
 from .rest.server import DEFAULT, listen, parse_address, serve
 from .worker import Place, Worker
 
@@ -22,6 +23,7 @@ async def run_worker(
     http: str | None = None,
     secret_file: str | None = None,
     allowed: Collection[str] = (),
+    tls: TlsOptions | None = None,
 ) -> None:
     """Run a worker until cancelled.
 
@@ -36,7 +38,8 @@ async def run_worker(
             place = Place(servers, group, f"{socket.gethostname()}:{number}")
             worker = Worker(client, place)
             restricted = None if is_loopback(host) else [_absolute(each) for each in allowed]
-            async with serve(port, worker, secret, restricted, Visitors(client.cluster)):
+            visitors = Visitors(client.cluster)
+            async with serve(port, worker, secret, restricted, visitors, WorkerTls(visitors, group.name, host, tls)):
                 log.info("A worker of the group %s runs. REST: http://%s:%d", group.name, host, number)
                 await worker.run()
 

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from ottla.client import OttlaError
+from ottla.client.cluster.worker_port import Peer, WorkerTls
 
 from ..roster.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network
 from ..roster.reading import Roster
@@ -38,7 +39,10 @@ class OtherWorkers:
     ``login`` returns the headers with which this worker logs in.
     """
 
-    def __init__(self, roster: Roster, session: aiohttp.ClientSession, login: Login = no_login) -> None:
+    def __init__(
+        self, roster: Roster, session: aiohttp.ClientSession, login: Login = no_login, tls: WorkerTls | None = None
+    ) -> None:
+        self._tls = tls
         self._login = login
         self._roster = roster
         self._session = session
@@ -86,7 +90,19 @@ class OtherWorkers:
         owner = self._roster.owner(*task)
         if owner is None or owner.address is None or not self._reaches(owner):
             return False
-        return await fetch_copy(self._session, owner.address, task, to, await self._login())
+        try:
+            peer = await self._peer(owner.address)
+        except ConnectionError as error:
+            log.info("The stores of %s-%d are not copied from %s: %s", *task, owner.address, error)
+            return False
+        return await fetch_copy(self._session, peer, task, to, await self._login())
+
+    async def _peer(self, address: str) -> Peer:
+        """Return how to reach a worker. Raises ConnectionError if the cluster requires TLS, and there is none."""
+        if self._tls is None:
+            return Peer(f"http://{address}")
+        has_tls = any(entry.has_tls for entry in self._roster.entries.values() if entry.address == address)
+        return await self._tls.peer(address, has_tls=has_tls)
 
     def _reaches(self, worker: WorkerEntry) -> bool:
         """Whether this worker can reach the port of another one."""
@@ -103,14 +119,16 @@ class OtherWorkers:
 
     async def _ask(self, address: str, store: str, question: Question) -> Part | None:
         try:
+            peer = await self._peer(address)
             async with self._session.post(
-                f"http://{address}{PATH}{store}",
+                f"{peer.url}{PATH}{store}",
+                ssl=peer.tls,
                 data=msgspec.msgpack.encode(question),
                 headers=await self._login(),
                 timeout=ANSWER_LIMIT,
             ) as response:
                 body = await response.read()
                 return msgspec.msgpack.decode(body, type=Part) if response.status == 200 else None
-        except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError) as error:
+        except (aiohttp.ClientError, ConnectionError, TimeoutError, msgspec.MsgspecError) as error:
             log.debug("The worker at %s did not answer a query: %s", address, error)
             return None

@@ -24,7 +24,9 @@ class Description:
         self._host, self._network = socket.gethostname(), this_network()
         self._program = program_of(graph)
 
-    def entry(self, engine: Engine | StateEngine, standbys: Iterable[tuple[str, int]] = ()) -> WorkerEntry:
+    def entry(
+        self, engine: Engine | StateEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
+    ) -> WorkerEntry:
         """Return the present entry. ``standbys`` are the tasks of which this worker has a copy."""
         lags: Counter[tuple[str, int]] = Counter()
         known = self._consumer.lag()
@@ -41,6 +43,7 @@ class Description:
             self._address,
             tuple(tasks),
             self._program,
+            has_tls,
         )
 
 

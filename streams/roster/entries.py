@@ -60,6 +60,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     address: str | None
     tasks: tuple[TaskEntry, ...]
     program: tuple[UnitProgram, ...] = ()
+    has_tls: bool = False  # its port answers TLS
 
 
 def this_network() -> str:

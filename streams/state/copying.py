@@ -10,6 +10,7 @@ import aiohttp
 from aiohttp import web
 
 from ottla.client import OttlaError
+from ottla.client.cluster.worker_port import Peer
 
 from .task_file import TaskFile
 
@@ -49,15 +50,15 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
 
 
 async def fetch_copy(
-    session: aiohttp.ClientSession, address: str, task: tuple[str, int], to: Path, headers: Mapping[str, str]
+    session: aiohttp.ClientSession, peer: Peer, task: tuple[str, int], to: Path, headers: Mapping[str, str]
 ) -> bool:
-    """Copy the file of a task from the worker at ``address``. Returns whether that was possible.
+    """Copy the file of a task from another worker. Returns whether that was possible.
 
     ``headers`` log this worker in.
     """
     try:
         async with session.get(
-            f"http://{address}{PATH}{task[0]}/{task[1]}", headers=headers, timeout=LIMITS, read_bufsize=CHUNK
+            f"{peer.url}{PATH}{task[0]}/{task[1]}", ssl=peer.tls, headers=headers, timeout=LIMITS, read_bufsize=CHUNK
         ) as response:
             if response.status != 200:
                 return False
@@ -69,6 +70,6 @@ async def fetch_copy(
         return True
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
         log.info(
-            "The stores of %s-%d were not copied from %s, but are read from the cluster: %s", *task, address, error
+            "The stores of %s-%d were not copied from %s, but are read from the cluster: %s", *task, peer.url, error
         )
         return False

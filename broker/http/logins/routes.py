@@ -33,6 +33,7 @@ SCHEMA_PATHS = tuple(
 REGISTRY_PATH = "/v1/metadata/{fact}"
 """The path at which clients of Confluent's registry ask for the cluster's id and the version."""
 LOGIN_PATH, CA_PATH = "/v1/login", "/v1/ca"
+WORKER_CERTIFICATES_PATH = "/v1/worker-certificates"
 CHANGE_ACCESS = ("/v1/security", "/v1/users", "/v1/tokens", "/v1/acls")
 """The beginnings of the paths with which users, tokens and permissions are changed."""
 _QUEUE = "/v1/queues/{topic}/groups/{group}"
@@ -77,6 +78,7 @@ ROUTES: Mapping[tuple[str, str], Rule | OfCluster] = {
     ("POST", f"{_QUEUE}/leases/settle"): Rule.IN_CALLERS_NAME,
     ("GET", "/v1/session"): Rule.IN_CALLERS_NAME,
     ("POST", "/v1/session"): Rule.IN_CALLERS_NAME,
+    ("POST", WORKER_CERTIFICATES_PATH): Rule.IN_CALLERS_NAME,
     ("GET", "/openapi.json"): Rule.IN_CALLERS_NAME,
     # people, and the console
     ("GET", "/v1/cluster"): OfCluster("describe"),

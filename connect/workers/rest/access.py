@@ -7,14 +7,16 @@ import hmac
 import re
 from base64 import b64decode
 from collections.abc import Collection, Iterator
-from ipaddress import ip_address
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from ottla.client import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
-from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.visitors import TLS_REQUIRED, Visitors, is_loopback
+from ottla.client.cluster.worker_port import while_authorized
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE
@@ -25,14 +27,7 @@ SECRET_BYTES_MIN = 16
 LOGIN_HINT = "Send the secret as the password (curl -u :SECRET), or a token of a user."
 OPEN = ("/health",)
 """Paths that need no secret."""
-
-
-def is_loopback(host: str) -> bool:
-    """Whether an address can be reached only from this machine."""
-    try:
-        return host == "localhost" or ip_address(host).is_loopback
-    except ValueError:
-        return False
+READING = ("GET", "HEAD")
 
 
 def read_secret(host: str, file: str | None) -> str | None:
@@ -70,27 +65,43 @@ def guard(secret: str | None, visitors: Visitors) -> Middleware:
                 raise Refused(403, "Web pages may not use this port", hint="Use it from a program, or set a secret.")
         elif hmac.compare_digest(_given(request).encode(), secret.encode()):
             return await handler(request)
-        if request.path not in OPEN:
-            await _check_user(request, visitors, needs_login=secret is not None)
-        return await handler(request)
+        if request.path in OPEN:
+            return await handler(request)
+        authorize = partial(_authorize, request, visitors, needs_login=secret is not None)
+        with _refusals():
+            await authorize()
+        if request.method not in READING:
+            return await handler(request)  # a change that has begun gets its real result
+        with _refusals(only_of_logins=True):
+            return await while_authorized(request, handler, authorize)
 
     return middleware
 
 
-async def _check_user(request: web.Request, visitors: Visitors, *, needs_login: bool) -> None:
-    """Let in whoever has the permission in the cluster. Raises Refused."""
-    operation = "describe" if request.method in ("GET", "HEAD") else "alter"
+async def _authorize(request: web.Request, visitors: Visitors, *, needs_login: bool) -> None:
+    """Let in whoever has the permission in the cluster. Raises the errors of ``Visitors.check``."""
+    operation = "describe" if request.method in READING else "alter"
     header, host = request.headers.get("authorization"), request.remote or ""
+    visit = await visitors.check(header, host, operation, "cluster", is_strict=needs_login, has_tls=request.secure)
+    if needs_login and visit.user is None:
+        raise AuthenticationFailed("The secret is missing or wrong")
+
+
+@contextmanager
+def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
+    """Convert the errors of ``_authorize``. Raises Refused."""
     try:
-        visit = await visitors.check(header, host, operation, "cluster", is_strict=needs_login)
+        yield
     except AuthenticationFailed as error:
         raise Refused(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
         raise Refused(403, str(error.args[0]), hint="A super user can allow it with ottla acl grant.") from error
     except OttlaError as error:
+        if error.code == TLS_REQUIRED:
+            raise Refused(403, str(error.args[0]), hint=error.hint) from error
+        if only_of_logins:
+            raise
         raise Refused(503, str(error.args[0]), hint="Try again soon.") from error
-    if needs_login and visit.user is None:
-        raise Refused(401, "The secret is missing or wrong", hint=LOGIN_HINT)
 
 
 def _given(request: web.Request) -> str:

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from ottla.client import ConfigError, OttlaError
 from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.worker_port import WorkerTls, serving
 from ottla.client.version import VERSION
 
 from ..worker import Worker
@@ -52,7 +53,12 @@ def listen(address: str | None) -> socket.socket:
 
 @asynccontextmanager
 async def serve(
-    port: socket.socket, worker: Worker, secret: str | None, allowed: Collection[str] | None, visitors: Visitors
+    port: socket.socket,
+    worker: Worker,
+    secret: str | None,
+    allowed: Collection[str] | None,
+    visitors: Visitors,
+    tls: WorkerTls | None = None,
 ) -> AsyncIterator[None]:
     """Answer requests at a port. The arguments are those of ``guard`` and ``Connectors``."""
     connectors, figures = Connectors(worker, allowed), Figures(worker)
@@ -74,9 +80,6 @@ async def serve(
         site.add_routes(part.routes())
     site.add_routes(plugin_routes())
     runner = web.AppRunner(site, access_log=None, shutdown_timeout=LAST_REQUESTS_S)
-    await runner.setup()
-    try:
-        await web.SockSite(runner, port).start()
+    async with serving(runner, tls) as served:
+        served.adopt(port)
         yield
-    finally:
-        await runner.cleanup()

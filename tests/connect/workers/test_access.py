@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from ottla.client import ConfigError, OttlaError
-from ottla.connect.workers.rest.access import check_allowed, is_loopback, read_secret
+from ottla.client.cluster.visitors import is_loopback
+from ottla.connect.workers.rest.access import check_allowed, read_secret
 
 FILES = {"connector.class": "files-source", "topic": "t", "files": "data/*.log"}
 

@@ -1,0 +1,225 @@
+"""The HTTP port of a worker of Connect or of a streams application: its TLS, and requests that lose their permission.
+
+Like a node's port, it answers TLS and plain text. Unless files are given, the worker makes a key and has a node certify
+it as soon as the cluster's mode is not ``open``. The certificate names the worker's group in a URI. By this, workers of
+one group recognize each other, so they send their tokens to nobody else.
+"""
+
+import asyncio
+import logging
+import math
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+import aiohttp
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from ottla.wire.port import Port
+from ottla.wire.tls import require_uris
+
+from ..errors import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
+from .visitors import REMEMBERED_S, TLS_REQUIRED, Visitors, is_loopback
+
+log = logging.getLogger("ottla.worker_port")
+
+CERTIFICATES_PATH = "/v1/worker-certificates"
+ISSUE = aiohttp.ClientTimeout(total=30.0, connect=5.0)
+LOOK_S = 10.0
+"""Interval in which a worker without a certificate asks for the mode, and one with files looks at them."""
+RENEW_S = 3_600.0
+"""A certificate lasts a day. Renewing it early outlasts outages, and follows a new secret of the cluster soon."""
+WILDCARDS = ("", "0.0.0.0", "::")
+
+
+class TlsOptions(NamedTuple):
+    """The files of a certificate of one's own, or else more ``names`` for the one that the cluster issues."""
+
+    cert: str | None = None
+    key: str | None = None
+    names: tuple[str, ...] = ()
+
+
+def tls_options(cert: str | None, key: str | None, names: str | None) -> TlsOptions:
+    """Return the options. ``names`` are separated by commas. Raises ConfigError."""
+    if key is not None and cert is None:
+        raise ConfigError("the key of a certificate is given, but no certificate.", hint="Add --tls-cert FILE.")
+    if names and cert is not None:
+        raise ConfigError("a certificate of your own has its names already.", hint="Leave --tls-names out.")
+    return TlsOptions(cert, key, tuple(name.strip() for name in (names or "").split(",") if name.strip()))
+
+
+class Peer(NamedTuple):
+    """How to send requests to another worker. ``tls`` is aiohttp's argument ``ssl``."""
+
+    url: str
+    tls: ssl.SSLContext | bool = True
+
+
+class WorkerTls:
+    """The certificate of one worker of ``group``, whose port listens on ``host``."""
+
+    def __init__(self, visitors: Visitors, group: str, host: str, options: TlsOptions | None = None) -> None:
+        self._visitors = visitors
+        self._group = group
+        self._options = options or TlsOptions()
+        self._names = [socket.gethostname() if host in WILDCARDS else host, *self._options.names]
+        self._turn = asyncio.Lock()
+        self._due_s = -math.inf
+        self._seen: object = None  # the files, when they were read
+        self._problem = ""  # the last one that was logged
+        self._to_peers: ssl.SSLContext | None = None
+        self.context: ssl.SSLContext | None = None  # of the port
+
+    async def refresh(self) -> None:
+        """Get a certificate, or a newer one, if that is due. Raises ConfigError if given files never were usable."""
+        async with self._turn:
+            loop = asyncio.get_running_loop()
+            if loop.time() < self._due_s:
+                return
+            pause_s = LOOK_S
+            try:
+                if self._options.cert is not None:
+                    await asyncio.to_thread(self._read_files, self._options.cert)
+                elif await self._visitors.mode() != "open":
+                    await self._have_issued()
+                    pause_s = RENEW_S
+            except OttlaError as error:
+                if self._options.cert is not None and self.context is None:
+                    raise
+                if str(error) != self._problem and (self._visitors.is_secured or self.context is not None):
+                    self._problem = str(error)
+                    then = "answers no TLS" if self.context is None else "keeps its old certificate"
+                    log.warning("The port of this worker %s: %s %s", then, error.args[0], error.hint)
+            self._due_s = loop.time() + pause_s
+
+    async def run(self) -> None:
+        """Keep the certificate current, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            await self.refresh()
+
+    def _read_files(self, cert: str) -> None:
+        key = self._options.key
+        try:
+            seen = [(found.st_mtime_ns, found.st_size, found.st_ino) for found in map(os.stat, (cert, key or cert))]
+            if seen != self._seen:
+                self.context, self._seen = _server_context(cert, key), seen
+        except OSError as error:  # also those of ssl
+            why = error.strerror if error.filename else "they are no PEM files of a certificate and its key"
+            named = f"{cert} and {key}" if key else cert
+            raise ConfigError(f"{named} cannot be used: {why}.") from error
+        self._to_peers = self._to_peers or self._visitors.tls or ssl.create_default_context()
+
+    async def _have_issued(self) -> None:
+        private, public = await asyncio.to_thread(_new_key)
+        wanted = {"group": self._group, "public_key": public, "names": self._names}
+        headers = await self._visitors.headers()
+        status, found = await self._visitors.request("POST", CERTIFICATES_PATH, headers, json=wanted, timeout=ISSUE)
+        if status != 200:
+            hint = "Upgrade the nodes." if found.get("code") == "OTTLA-NO-SUCH-PATH" else found.get("hint", "")
+            raise OttlaError(f"{found.get('detail', status)}.", code=found.get("code", ""), hint=hint)
+        with open(os.memfd_create("certificate"), "w") as file:  # ssl reads only files, and no disk gets the key
+            file.write(private + found["certificate"])
+            file.flush()
+            context = _server_context(f"/proc/self/fd/{file.fileno()}", None)
+        if self.context is None:
+            log.info("The port of this worker answers TLS as %s.", ", ".join(found["names"]))
+            for name, why in found["refused"].items():
+                log.warning("The certificate of this worker lacks the name %s: %s.", name, why)
+        self.context, self._to_peers, self._problem = context, _peer_context(found["ca"], found["uri"]), ""
+
+    async def peer(self, address: str, *, has_tls: bool) -> Peer:
+        """Return how to reach the worker at ``HOST:PORT``. Raises ConnectionError if others could read the login."""
+        if self.context is None and (has_tls or not is_loopback(address.rpartition(":")[0])):
+            await self.refresh()
+        if has_tls and self._to_peers is not None:
+            return Peer(f"https://{address}", self._to_peers)
+        if self._visitors.is_tls_required and not is_loopback(address.rpartition(":")[0]):
+            raise ConnectionError(f"the cluster requires TLS, and {'this' if has_tls else 'that'} worker has none")
+        return Peer(f"http://{address}")
+
+
+def _new_key() -> tuple[str, str]:
+    """Return a private key and its public key, as PEM."""
+    from cryptography.hazmat.primitives import serialization  # workers of open clusters save 0.3 s and 16 MB
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    key, pem = ec.generate_private_key(ec.SECP256R1()), serialization.Encoding.PEM
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    public = key.public_key().public_bytes(pem, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return private.decode(), public.decode()
+
+
+def _server_context(cert: str, key: str | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.load_cert_chain(cert, key, password=lambda: b"")  # it would ask at the terminal
+    return context
+
+
+def _peer_context(ca: str, uri: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.check_hostname = False  # a worker on the machine of a node has no certificate for its name
+    context.load_verify_locations(cadata=ca)
+    require_uris(context, lambda uris: uri in uris, "it is not that of a worker of this group")
+    return context
+
+
+@asynccontextmanager
+async def serving(runner: web.AppRunner, tls: WorkerTls | None) -> AsyncIterator[Port]:
+    """Return a port for an application, which still must be opened. Raises ConfigError."""
+    if tls is not None:
+        await tls.refresh()  # before the first client
+    await runner.setup()
+    assert runner.server is not None
+    port = Port(runner.server)
+    port.answer_tls(lambda: None if tls is None else tls.context)
+    renewing = None if tls is None else asyncio.create_task(tls.run(), name="worker-certificate")
+    try:
+        yield port
+    finally:
+        port.close()
+        if renewing is not None:
+            renewing.cancel()
+            await asyncio.gather(renewing, return_exceptions=True)
+        await runner.cleanup()
+
+
+async def while_authorized(
+    request: web.Request, handler: Handler, authorize: Callable[[], Awaitable[object]]
+) -> web.StreamResponse:
+    """Handle a request that only reads, and call ``authorize`` again while it waits or streams. Raises its refusal.
+
+    While no node answers, the last decision stands: no new records reach the worker then.
+    """
+    refusals: list[OttlaError] = []
+
+    async def watch(scope: asyncio.Timeout) -> None:
+        while not refusals:
+            await asyncio.sleep(REMEMBERED_S)
+            try:
+                await authorize()
+            except OttlaError as error:
+                if isinstance(error, AuthenticationFailed | NotAuthorized) or error.code == TLS_REQUIRED:
+                    refusals.append(error)
+                    scope.reschedule(0)
+
+    try:
+        async with asyncio.timeout(None) as scope:
+            watching = asyncio.create_task(watch(scope))
+            try:
+                return await handler(request)
+            finally:
+                watching.cancel()
+    except TimeoutError:
+        if not refusals:
+            raise
+    if request.writer.output_size and request.transport is not None:
+        request.transport.abort()  # the response has begun
+    raise refusals[0]
