@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import pytest
 
@@ -307,6 +307,8 @@ def test_nodes_of_one_machine_say_so(browser: Browser) -> None:
 def test_a_user_logs_in_and_sees_what_it_may(browser: Browser, tmp_path: Path) -> None:
     def secure(client: sync.Client) -> None:
         client.admin.create_topic("orders")
+        with client.producer() as producer:
+            producer.send("orders", b"the first order")
         client.admin.create_topic("salaries")
         client.admin.add_user("root", "secret", is_super=True)
         client.admin.add_user("shop", "pässword")
@@ -326,8 +328,52 @@ def test_a_user_logs_in_and_sees_what_it_may(browser: Browser, tmp_path: Path) -
         page.get_by_role("button", name="Log in").click()
         expect(page.get_by_role("link", name="orders")).to_be_visible()
         expect(page.get_by_role("link", name="salaries")).to_have_count(0)
+        stored = page.evaluate("JSON.stringify([{...sessionStorage}, {...localStorage}])")
+        assert re.fullmatch(r'\[\{"token":"c1\.[\w=-]+"\},\{"theme":""\}\]', stored), "no password"
+        expect(page.get_by_role("button", name="New topic")).to_have_attribute("title", "You may not create any topic")
+        page.get_by_role("link", name="orders").click()
+        expect(page.get_by_text("the first order")).to_be_visible()
+        for action, operation in (("Delete", "delete"), ("Produce", "write")):
+            button = page.get_by_role("button", name=action)
+            expect(button).to_have_attribute("title", f"You may not {operation} topic:orders")
+            expect(button).to_be_disabled()
+        page.get_by_role("link", name="Settings").click()
+        expect(page.get_by_text("describe-configs topic:orders")).to_be_visible()
+        with sync.connect(alone, user="root", password="secret") as root:
+            root.admin.grant("shop", "delete", "topic:orders")
+        page.get_by_role("button", name="My password").click()
+        page.get_by_label("Old password").fill("pässword")
+        page.get_by_label("New password").fill("short")
+        page.get_by_role("button", name="Change").click()
+        expect(page.get_by_role("alert")).to_contain_text("at least 8 characters")
+        page.get_by_label("New password").fill("a longer one")
+        with page.expect_event("load"):
+            page.get_by_role("button", name="Change").click()
+        expect(page.get_by_role("button", name="Delete")).to_be_enabled()
+        with sync.connect(alone, user="shop", password="a longer one") as shop:
+            assert shop.admin.describe_topic("orders").name == "orders"
         page.get_by_role("link", name="Nodes").click()
         expect(page.get_by_role("alert")).to_contain_text("may not describe")
         page.get_by_role("button", name="Log out").click()
         expect(page.get_by_label("Password")).to_be_visible()
         page.close()
+
+
+@pytest.mark.parametrize("path", ["/tools/ottla", "/tools/ottla/"])
+def test_behind_a_proxy_that_strips_a_prefix(browser: Browser, servers: LocalCluster, path: str) -> None:
+    node = f"http://{next(iter(servers))}"
+
+    def proxy(route: Any) -> None:
+        rest = route.request.url.removeprefix(node)
+        if rest.startswith("/tools/ottla"):
+            route.fulfill(response=route.fetch(url=node + (rest.removeprefix("/tools/ottla") or "/")))
+        else:
+            route.fulfill(status=404)
+
+    page = open_page(browser, [])
+    page.route(f"{node}/**", proxy)
+    page.goto(f"{node}{path}#/nodes")
+    expect(page.get_by_role("columnheader", name="Quorum")).to_be_visible()
+    assert page.url == f"{node}/tools/ottla/#/nodes"
+    page.unroute_all(behavior="ignoreErrors")
+    page.close()

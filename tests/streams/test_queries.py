@@ -146,6 +146,7 @@ async def test_changes_of_stores_are_events(
 
             async def events(path: str) -> AsyncIterator[Any]:
                 async with session.get(path, headers={"accept": "text/event-stream"}) as response:
+                    assert response.headers["X-Accel-Buffering"] == "no", "or nginx holds the events back"
                     async for line in response.content:
                         if line.startswith(b"data: "):
                             yield json.loads(line.removeprefix(b"data: "))

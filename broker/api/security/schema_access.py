@@ -178,7 +178,7 @@ class SchemaAccess:
         ids: Iterable[Any] = [{"context": context, "id": path[2]}]
         if path[1] == "guids":
             ids = await self._list(SchemasRequest("GET", (*path, "ids"), {}, b""))
-        owners = []
+        owners: list[Owner] = []
         for each in ids:
             of_id = ("contexts", each["context"], "schemas", "ids", str(each["id"]), "subjects")
             owners += map(Owner, await self._list(SchemasRequest("GET", of_id, {"deleted": "true"}, b"")))

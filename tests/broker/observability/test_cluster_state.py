@@ -24,6 +24,7 @@ from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.image import Broker, empty_image
+from ottla.raft.metadata.security.state import Token
 from tests.certificates import node_files
 
 DEADLINE_S = 60.0
@@ -71,6 +72,14 @@ def test_an_upgrade_is_unfinished_until_the_level_can_be_used() -> None:
     finished, sealing = state(1, 1), state(1, 1, open_level=1)
     assert finished["ottla_cluster_level"] == finished["ottla_release_level"] == 3
     assert (sealing["ottla_cluster_level"], sealing["ottla_build_info 1.2.3"]) == (1, 1)
+
+
+def test_the_tokens_that_expire_next() -> None:
+    tokens = {number.to_bytes(6) * 2: Token("a", 1_000 * number) for number in range(300, 0, -1)}
+    clock: Any = SimpleNamespace(now_ms=lambda: 5_000)
+    *_, family = RunningOut(lambda: None, list, clock, lambda: tokens).collect()
+    assert [sample.value for sample in family.samples] == list(range(1, 201)), "without those that have expired"
+    assert family.samples[0].labels == {"user": "a", "token": "000000000006"}
 
 
 def test_the_certificate_and_the_fullest_disk(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,9 +6,11 @@ Some kinds wait by themselves, for a minute. The others wait only for a moment, 
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from datetime import timedelta
 from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -39,8 +41,12 @@ from ottla.protocol.groups import OffsetFetchRequest
 from ottla.protocol.jobs import TakeJobsRequest
 from ottla.protocol.queues import OpenQueueRequest
 from ottla.protocol.records import FetchPartition, FetchRequest
+from ottla.streams import App
+from ottla.streams.queries.answers import Answers
+from ottla.streams.queries.events import _Reader
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
+from tests.streams.test_queries import working
 
 MINUTE = timedelta(minutes=1)
 TOPIC, GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
@@ -68,6 +74,7 @@ class Scene:
         self.name = f"n{next(numbers)}"
         self.topic_id: Any = None
         self.token = ""
+        self.opened = AsyncExitStack()
         self.waits, self.released = threading.Event(), threading.Event()
 
     def waits_in(self, owner: Any, method: str, kind: type = object) -> None:
@@ -109,7 +116,7 @@ class Scene:
 
     async def http(self, method: str, path: str, **more: Any) -> str:
         headers = {"authorization": f"Bearer {self.token}", **more.pop("headers", {})}
-        url = f"http://{self.servers.servers[0]}{path}"
+        url = path if path.startswith("http") else f"http://{self.servers.servers[0]}{path}"
         async with aiohttp.ClientSession() as session, session.request(method, url, headers=headers, **more) as answer:
             return (await answer.text()).replace("-", "_")
 
@@ -163,7 +170,8 @@ async def scene_of(servers: LocalCluster, patch: pytest.MonkeyPatch) -> AsyncIte
         await admin.admin.grant("a", "cluster-action", "cluster")
         scene.token = await admin.admin.add_token("a", expires_s=600)
         try:
-            yield scene
+            async with scene.opened:
+                yield scene
         finally:
             scene.released.set()
             await admin.admin.revoke("a")
@@ -405,6 +413,43 @@ async def http_search(scene: Scene) -> Start:
     return lambda: scene.http("GET", f"/v1/topics/{scene.name}/search?find=conf")
 
 
+# --- streams applications -------------------------------------------------------------------------------------------
+
+
+async def application(scene: Scene) -> str:
+    """Run an application with the group's name, and return the URL of its store."""
+    directory = Path(scene.opened.enter_context(TemporaryDirectory()))
+    (directory / "token").write_text(await scene.admin.admin.add_token("admin", expires_s=600))
+    scene.patch.setenv("OTTLA_TOKEN_FILE", str(directory / "token"))
+    app = App(scene.name)
+    app.stream(scene.name, key=str).count("counts")
+    return await scene.opened.enter_async_context(working(app, scene.servers, directory)) + "/v1/stores/counts"
+
+
+async def streams_query(scene: Scene) -> Start:
+    """A query waits while the stores are loaded, or move to another worker."""
+    url = await application(scene)
+
+    async def wait(*arguments: Any) -> None:
+        scene.waits.set()
+        await asyncio.Event().wait()
+
+    scene.patch.setattr(Answers, "entries", wait)
+    return lambda: scene.http("GET", url)
+
+
+async def streams_events(scene: Scene) -> Start:
+    url = await application(scene)
+    scene.waits_in(_Reader, "next_block")
+
+    async def start() -> str:
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await scene.http("GET", url, headers={"accept": "text/event-stream"})
+        return await scene.http("GET", url, headers={"accept": "text/event-stream"})  # as a browser does
+
+    return start
+
+
 # --- the table -------------------------------------------------------------------------------------------------------
 
 
@@ -444,6 +489,8 @@ KINDS = {
     "HTTP events that were read ahead": Kind(http_events_that_were_read_ahead, *READ_TOPIC),
     "HTTP read": Kind(http_read, *READ_TOPIC),
     "HTTP search": Kind(http_search, *READ_TOPIC),
+    "query of a streams application": Kind(streams_query, "read", "group", CLUSTER),
+    "events of a streams application": Kind(streams_events, "read", "group", CLUSTER),
 }
 
 

@@ -110,6 +110,7 @@ def test_a_stream_of_events_ends(
     headers = {"accept": "text/event-stream", "authorization": f"Bearer {token}"}
     url = f"http://{servers.servers[0]}/v1/topics/orders/records"
     with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=30) as stream:
+        assert stream.headers["X-Accel-Buffering"] == "no", "or nginx holds the events back"
         stream.readline()
         change(admin)
         assert last in rest_of(stream)
