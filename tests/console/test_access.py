@@ -70,7 +70,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
     expect(page.get_by_text("No users yet")).to_be_visible()
     for name in ("shop", MARKUP):
         page.get_by_role("button", name="New user").click()
-        submit(page, "Add", Name=name, Password="secret")
+        submit(page, "Add", Name=name, Password="long secret")
         expect(row(page, name)).to_be_visible()
     expect(page.locator("img")).to_have_count(0)
 
@@ -137,7 +137,7 @@ def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, loo
 def test_the_way_to_mode_on_is_shown(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "users"))
     page.get_by_role("button", name="New user").click()
-    submit(page, "Add", Name="root", Password="secret", May_do="super")
+    submit(page, "Add", Name="root", Password="long secret", May_do="super")
     expect(row(page, "root")).to_contain_text("everything")
     page.get_by_role("link", name="Refused").click()
     page.get_by_role("button", name="Change the mode").click()
@@ -148,7 +148,7 @@ def test_the_way_to_mode_on_is_shown(page: Page, servers: LocalCluster) -> None:
     page.get_by_label("Password").fill("wrong")
     page.get_by_role("button", name="Log in").click()
     expect(page.get_by_role("alert")).to_contain_text("wrong")
-    page.get_by_label("Password").fill("secret")
+    page.get_by_label("Password").fill("long secret")
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("button", name="Begin anew").click()
     expect(page.get_by_text("Mode on would refuse none")).to_be_visible()
@@ -160,7 +160,7 @@ def test_the_way_to_mode_on_is_shown(page: Page, servers: LocalCluster) -> None:
 
     page.get_by_role("button", name="Log out").click()
     page.get_by_label("User").fill("shop")
-    page.get_by_label("Password").fill("secret")
+    page.get_by_label("Password").fill("long secret")
     page.get_by_role("button", name="Log in").click()
     expect(page.get_by_role("alert")).to_contain_text("User:shop may not describe cluster")
     expect(page.get_by_text("ottla acl grant NAME describe cluster")).to_be_visible()

@@ -25,7 +25,7 @@ FUNCTIONS = {
     "predict_linear",
     "rate",
 }
-FROM_PROMETHEUS = {"up", "sum", "le", "id", "version"}
+FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token"}
 
 
 def rules() -> list[dict[str, Any]]:

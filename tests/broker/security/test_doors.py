@@ -197,6 +197,7 @@ QUERIES = {
 LISTS = {"/v1/groups", "/v1/streams", "/v1/topics", "/v1/transactions", "/v1/hanging-transactions"}
 BODIES = {
     "/v1/security": {"mode": "trial"},
+    "/v1/worker-certificates": {"group": "g", "public_key": ""},
     "/v1/users": {"user": "x", "password": "y"},
     "/v1/users/{user}": {"super": True},
     "/v1/tokens": {"user": "x"},
@@ -227,8 +228,10 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     status, answer = 503, b""
     while status == 503:  # a coordinator is still loading
         status, answer = secured.http(there, "nobody", method, body)
-    if path == "/v1/session":
-        assert json.loads(answer) == {"user": "nobody", "roles": [], "mode": "on"}
+    if (method, path) == ("POST", "/v1/session"):
+        assert status == 401, "it takes only a password"
+    elif path == "/v1/session":
+        assert json.loads(answer) == {"user": "nobody", "roles": [], "mode": "on", "tls_required": True}
     elif path == "/openapi.json":
         assert status == 200
     elif method == "GET" and path in LISTS:

@@ -63,14 +63,14 @@ def ask(servers: LocalCluster, capsys: pytest.CaptureFixture[str]) -> Rest:
 
 
 def test_users_are_added_changed_and_removed(ask: Rest, servers: LocalCluster) -> None:
-    added = ask("POST", "/v1/users", {"user": "etl/night", "password": "first", "super": True})
+    added = ask("POST", "/v1/users", {"user": "etl/night", "password": "first and long", "super": True})
     assert added == {"done": True}
-    ask("POST", "/v1/users", {"user": "shop", "password": "secret"})
+    ask("POST", "/v1/users", {"user": "shop", "password": "secret and long"})
     found = ask("GET", "/v1/users?limit=1")
     assert ([row["user"] for row in found["users"]], found["total"], found["next"]) == (["etl/night"], 2, "etl/night")
     assert ask("GET", "/v1/users")["users"] == ask.shown("user ls")
-    assert ask.refused("POST", "/v1/users", {"user": "shop", "password": "x"})[0] == 409
-    ask("PATCH", "/v1/users/etl%2Fnight", {"password": "second", "super": False})
+    assert ask.refused("POST", "/v1/users", {"user": "shop", "password": "long enough"})[0] == 409
+    ask("PATCH", "/v1/users/etl%2Fnight", {"password": "second and long", "super": False})
     assert not any(row["super"] for row in ask("GET", "/v1/users")["users"])
     ask("DELETE", "/v1/users/etl%2Fnight")
     assert ask.refused("DELETE", "/v1/users/etl%2Fnight")[0] == 404
@@ -128,8 +128,8 @@ def test_a_password_does_not_cross_the_network_in_plain_text(ask: Rest, monkeypa
 
 
 def test_the_mode_is_changed_when_no_client_would_be_refused(ask: Rest, servers: LocalCluster) -> None:
-    ask("POST", "/v1/users", {"user": "root", "password": "secret", "super": True})
-    ask("POST", "/v1/users", {"user": "shop", "password": "secret"})
+    ask("POST", "/v1/users", {"user": "root", "password": "secret and long", "super": True})
+    ask("POST", "/v1/users", {"user": "shop", "password": "secret and long"})
     assert ask.refused("POST", "/v1/security", {"mode": "on"})[0] == 409  # the clients are not known yet
     ask("POST", "/v1/security", {"mode": "trial"})
     (state,) = ask.shown("secure status")
@@ -138,14 +138,14 @@ def test_the_mode_is_changed_when_no_client_would_be_refused(ask: Rest, servers:
     assert ask.refused("POST", "/v1/security", {"mode": "on"})[0] == 409
     assert {row["user"] for row in ask("GET", "/v1/refusals")["refusals"]} >= {row["user"] for row in would_refuse}
 
-    ask.login = "root", "secret"
+    ask.login = "root", "secret and long"
     ask("DELETE", "/v1/refusals")
     assert ask("GET", "/v1/refusals") == {"refusals": [], "left_out": 0, "unanswered": []}
     assert ask("POST", "/v1/security", {"mode": "on", "plain_text": True}) == {"done": True}
 
     ask.login = None
     assert ask.refused("GET", "/v1/users")[0] == 401
-    ask.login = "shop", "secret"
+    ask.login = "shop", "secret and long"
     for asked in (
         ("GET", "/v1/security"),
         ("GET", "/v1/users"),
@@ -161,7 +161,7 @@ def test_the_mode_is_changed_when_no_client_would_be_refused(ask: Rest, servers:
         status, why = ask.refused(*asked)
         assert (status, "User:shop may not" in why) == (403, True), asked
 
-    ask.login = "root", "secret"
+    ask.login = "root", "secret and long"
     secret = ask("POST", "/v1/tokens", {"user": "shop", "expires_s": 600})["secret"]
     (token,) = ask("GET", "/v1/tokens")["tokens"]
     assert (token["user"], secret in str(token)) == ("shop", False)
@@ -171,7 +171,7 @@ def test_the_mode_is_changed_when_no_client_would_be_refused(ask: Rest, servers:
     with pytest.raises(AuthenticationFailed), sync.connect(servers, token=secret) as client:
         client.admin.list_topics()
     # The caller who makes a change gets the answer, though the change ends its own login.
-    assert ask("PATCH", "/v1/users/root", {"password": "new"}) == {"done": True}
+    assert ask("PATCH", "/v1/users/root", {"password": "new and long"}) == {"done": True}
     assert ask.refused("GET", "/v1/users")[0] == 401
-    ask.login = "root", "new"
+    ask.login = "root", "new and long"
     assert ask("POST", "/v1/security", {"mode": "open"}) == {"done": True}
