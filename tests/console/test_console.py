@@ -29,11 +29,11 @@ SCREENS = ("overview", "topics", "topics/orders", "topics/orders/partitions", "t
            "topics/orders/settings", "groups", "groups/billing", "nodes")  # fmt: skip
 
 
-def by_sdk(servers: LocalCluster, work: Callable[[sync.Client], T]) -> T:
+def by_sdk(servers: LocalCluster, work: Callable[[sync.Client], T], **login: str) -> T:
     """Return what ``work`` returns. It runs in another thread, since playwright's event loop runs in this one."""
 
     def run() -> T:
-        with sync.connect(servers) as client:
+        with sync.connect(servers, **login) as client:
             return work(client)
 
     with ThreadPoolExecutor(1) as threads:
@@ -339,8 +339,7 @@ def test_a_user_logs_in_and_sees_what_it_may(browser: Browser, tmp_path: Path) -
             expect(button).to_be_disabled()
         page.get_by_role("link", name="Settings").click()
         expect(page.get_by_text("describe-configs topic:orders")).to_be_visible()
-        with sync.connect(alone, user="root", password="secret") as root:
-            root.admin.grant("shop", "delete", "topic:orders")
+        by_sdk(alone, lambda root: root.admin.grant("shop", "delete", "topic:orders"), user="root", password="secret")
         page.get_by_role("button", name="My password").click()
         page.get_by_label("Old password").fill("pässword")
         page.get_by_label("New password").fill("short")
@@ -350,8 +349,7 @@ def test_a_user_logs_in_and_sees_what_it_may(browser: Browser, tmp_path: Path) -
         with page.expect_event("load"):
             page.get_by_role("button", name="Change").click()
         expect(page.get_by_role("button", name="Delete")).to_be_enabled()
-        with sync.connect(alone, user="shop", password="a longer one") as shop:
-            assert shop.admin.describe_topic("orders").name == "orders"
+        by_sdk(alone, lambda shop: shop.admin.describe_topic("orders"), user="shop", password="a longer one")
         page.get_by_role("link", name="Nodes").click()
         expect(page.get_by_role("alert")).to_contain_text("may not describe")
         page.get_by_role("button", name="Log out").click()
