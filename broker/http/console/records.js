@@ -79,6 +79,7 @@ function Record({ record: begun, close, again, refusal }) {
 
 export function Records({ topic, partitions, query, setQuery }) {
   const refusal = useRefusal('write', `topic:${topic}`);
+  const ofReading = useRefusal('read', `topic:${topic}`) || '';
   const { show = '', partition = '', find = '', from = '@-1h' } = query;
   const change = (name) => (event) => setQuery({ ...query, [name]: event.target.value });
   const [live, setLive] = useState(false);
@@ -151,11 +152,11 @@ export function Records({ topic, partitions, query, setQuery }) {
       <label>Partition<select value=${partition} onChange=${change('partition')}><option value="">all</option>
         ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
       <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} /></label>
-      <button aria-pressed=${live} class=${live ? 'main' : ''} onClick=${() => setLive(!live)}>${live ? 'Live' : 'Go live'}</button>
+      <${Action} refusal=${live ? '' : ofReading} aria-pressed=${live} class=${live ? 'main' : ''} onClick=${() => setLive(!live)}>${live ? 'Live' : 'Go live'}<//>
       <button onClick=${() => setLook(look + 1)}>Look again</button><${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
     ${find && html`<div class="tools"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${whole(search.state.searched)} records${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
-      ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<button onClick=${search.run}>${search.state ? 'Search older records' : 'Search the whole topic'}</button>`}</div>`}
+      ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${search.run}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>`}</div>`}
     ${records === null ? !error && html`<p class="empty">Loading ...</p>` : found.length === 0
       ? html`<p class="empty">${find ? 'None of these records has this text.' : 'No records yet.'} ${live && 'Waiting for new ones.'}</p>`
       : html`<${RecordRows} records=${found} selected=${selected} open=${setOpen} />

@@ -2,8 +2,9 @@ import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePoll
 import { send } from './api.js';
 import { bytes, rate, whole } from './text.js';
 
-function NewTopic({ close }) {
+function NewTopic({ close, mayCreateAll }) {
   const [topic, setTopic] = useState('');
+  const ofName = useRefusal('create', mayCreateAll || !topic ? 'topic' : `topic:${topic}`);
   const [partitions, setPartitions] = useState('');
   const [error, setError] = useState(null);
   const submit = async (event) => {
@@ -19,7 +20,7 @@ function NewTopic({ close }) {
     <label>Name<input value=${topic} onInput=${(event) => setTopic(event.target.value)} required autocomplete="off" /></label>
     <label>Partitions (empty: the cluster's default)<input type="number" min="1" value=${partitions} onInput=${(event) => setPartitions(event.target.value)} /></label>
     <${Command}>ottla topic create ${topic || 'NAME'}${partitions && ` -p ${partitions}`}<//>
-    <menu><button type="button" onClick=${close}>Cancel</button><button class="main">Create</button></menu></form><//>`;
+    <menu><button type="button" onClick=${close}>Cancel</button><${Action} class="main" refusal=${(!mayCreateAll && ofName) || ''}>Create<//></menu></form><//>`;
 }
 
 export function Topics({ query, setQuery }) {
@@ -48,5 +49,5 @@ export function Topics({ query, setQuery }) {
           <td class="number">${bytes(row.bytes)}</td>
           <td class="number">${row.groups.length === 0 ? html`<span class="soft">no group</span>` : whole(row.groups.reduce((sum, each) => sum + each.lag, 0))}</td></tr>`)}</tbody></table>
         <p class="soft">${whole(total)} topics ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Back</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>More</button>`}</p>`}<//>
-    ${making && html`<${NewTopic} close=${() => setMaking(false)} />`}`;
+    ${making && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setMaking(false)} />`}`;
 }

@@ -198,7 +198,7 @@ class Entrance:
     def security_changed(self) -> None:
         """End the requests of callers who must log in again. Call this when users, ACLs, tokens or the mode change."""
         for request, caller, was_checked, _ in list(self._open.values()):
-            if request.method != "GET" and request.path.startswith(CHANGE_ACCESS):
+            if request.method != "GET" and request.path.startswith(CHANGE_ACCESS) and request.content.is_eof():
                 continue  # it may have made the change, and needs its answer
             ended = caller.has_ended or (caller.is_checked and not was_checked)
             if ended and request.path != STREAM_PATH and request.transport is not None:

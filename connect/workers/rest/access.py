@@ -71,6 +71,9 @@ def guard(secret: str | None, visitors: Visitors) -> Middleware:
         with _refusals():
             await authorize()
         if request.method not in READING:
+            await request.read()  # the sender decides how long this takes
+            with _refusals():
+                await authorize()
             return await handler(request)  # a change that has begun gets its real result
         with _refusals(only_of_logins=True):
             return await while_authorized(request, handler, authorize)

@@ -1,10 +1,12 @@
 """What a user can do who may only consume a topic: see it, keep a token in the console, and change the password."""
 
 import json
+import socket
 import urllib.error
 import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -134,6 +136,25 @@ def test_the_old_password_changes_the_password_over_http(ann: User) -> None:
     assert ann.http(basic(ann.name, OLD), "PATCH", path, {"password": NEW})[0] == 200
     assert ann.has_password(NEW)
     assert ann.http(console, "GET", "/v1/session")[0] == 401
+
+
+def test_a_slow_body_does_not_outlive_its_login(ann: User) -> None:
+    body = json.dumps({"password": NEW}).encode()
+    head = f"PATCH /v1/users/{ann.name} HTTP/1.1\r\nHost: localhost\r\nAuthorization: {basic(ann.name, OLD)}\r\n"
+    head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+    host, _, port = ann.servers.servers[0].rpartition(":")
+    with (
+        socket.create_connection((host, int(port)), timeout=30) as slow,
+        sync.connect(ann.servers, user="admin", password=OLD) as admin,
+    ):
+        slow.sendall(head.encode())
+        while not any(row["user"] == ann.name for row in ann.http(ADMIN, "GET", "/v1/clients")[1]["clients"]):
+            pass
+        admin.admin.change_user(ann.name, password="reset by the admin")
+        with suppress(ConnectionError):
+            slow.sendall(body)
+            assert slow.recv(100) == b""
+    assert ann.has_password("reset by the admin")
 
 
 def test_below_level_3_no_node_vouches_for_the_old_password(ann: User, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,6 +32,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.queue.queues import Queues
 from ottla.broker.security.reauthorization import Reauthorization
 from ottla.client import TransactionAborted, sync
+from ottla.client.cluster import visitors
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.records import BatchBuilder
 from ottla.protocol.backup.requests import HoldForBackupRequest, ReadLogRequest, ReadMetadataRequest
@@ -47,6 +48,8 @@ from ottla.streams.queries.events import _Reader
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
 from tests.streams.test_queries import working
+
+from .test_own_ports import worker
 
 MINUTE = timedelta(minutes=1)
 TOPIC, GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
@@ -413,7 +416,7 @@ async def http_search(scene: Scene) -> Start:
     return lambda: scene.http("GET", f"/v1/topics/{scene.name}/search?find=conf")
 
 
-# --- streams applications -------------------------------------------------------------------------------------------
+# --- the ports of workers -------------------------------------------------------------------------------------------
 
 
 async def application(scene: Scene) -> str:
@@ -448,6 +451,26 @@ async def streams_events(scene: Scene) -> Start:
         return await scene.http("GET", url, headers={"accept": "text/event-stream"})  # as a browser does
 
     return start
+
+
+async def connector_with_a_slow_body(scene: Scene) -> Start:
+    await scene.admin.admin.grant("a", "alter", "cluster")
+    scene.patch.setattr(visitors, "REMEMBERED_S", 0.0)
+    url = await scene.opened.enter_async_context(worker(visitors.Visitors(scene.admin.cluster), None))
+    check = visitors.Visitors.check
+
+    async def noted(*arguments: Any, **more: Any) -> Any:
+        visit = await check(*arguments, **more)
+        scene.waits.set()
+        return visit
+
+    async def body() -> AsyncIterator[bytes]:
+        yield b"{"
+        await asyncio.to_thread(scene.released.wait)
+        yield b"}"
+
+    scene.patch.setattr(visitors.Visitors, "check", noted)
+    return lambda: scene.http("PUT", url, data=body())
 
 
 # --- the table -------------------------------------------------------------------------------------------------------
@@ -491,6 +514,7 @@ KINDS = {
     "HTTP search": Kind(http_search, *READ_TOPIC),
     "query of a streams application": Kind(streams_query, "read", "group", CLUSTER),
     "events of a streams application": Kind(streams_events, "read", "group", CLUSTER),
+    "a connector's slow body": Kind(connector_with_a_slow_body, "alter", "cluster", "may not alter cluster"),
 }
 
 
