@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import errno
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -96,7 +97,8 @@ class Node:
         self.chance = chance or SystemChance()
         self.path = Path(settings.data)
         self.state = "starting"
-        self.metrics = Metrics(self.clock.monotonic, settings.request_slow_ms)
+        # Each request reads this clock several times, so SystemClock's extra call is avoided.
+        self.metrics = Metrics(time.monotonic if clock is None else clock.monotonic, settings.request_slow_ms)
         self.port = 0
         self.schemas_port: int | None = None  # the second port, which has only the schema registry
         self.parts: Parts | None = None

@@ -23,4 +23,6 @@ class SystemClock:
         """See Clock.now_ms."""
         return time.time_ns() // 1_000_000
 
-    monotonic = staticmethod(time.monotonic)  # not wrapped in a method, since each request reads it several times
+    def monotonic(self) -> float:
+        """See Clock.monotonic."""
+        return time.monotonic()

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import time
 from dataclasses import fields, is_dataclass
 from types import SimpleNamespace
 from typing import get_args
@@ -12,6 +11,7 @@ from uuid import UUID
 import pytest
 from structlog.testing import capture_logs
 
+from ottla.broker import node as node_module
 from ottla.broker.http.logins.routes import ROUTES
 from ottla.broker.kafka.codec.wire import topic_id_of
 from ottla.broker.kafka.versions import SERVED, ApiKey
@@ -23,7 +23,6 @@ from ottla.broker.observability.request_contents import named_in
 from ottla.broker.observability.request_metrics import PENDING_MAX, SLOW_LINES_BURST, Timing, waiting_as
 from ottla.client import sync
 from ottla.client.testing import cluster
-from ottla.log.environment.clock import SystemClock
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import encode_frame
 from ottla.protocol.groups import CommitPartition, OffsetCommitRequest
@@ -362,11 +361,11 @@ def test_requests_of_the_sdk_that_a_quota_delays():
 
 
 def test_a_node_logs_who_was_slow_in_each_protocol(monkeypatch):
-    """Each reading of the node's clock takes 1 ms, so every request is slow."""
+    """Each reading of the metrics' clock takes 4 ms, so every request is slow."""
     readings = iter(range(10**9))
-    monkeypatch.setattr(SystemClock, "monotonic", staticmethod(lambda: time.monotonic() + next(readings) / 1000))
+    monkeypatch.setattr(node_module, "Metrics", lambda _, slow_ms: Metrics(lambda: next(readings) / 256, slow_ms))
     monkeypatch.setattr(request_metrics, "SLOW_LINES_BURST", 10_000)
-    with capture_logs() as lines, cluster(kafka=True, request_slow_ms=1, broker_session_timeout_ms=600_000) as servers:
+    with capture_logs() as lines, cluster(kafka=True, request_slow_ms=1) as servers:
         topic_id = kafka.create(servers, "orders", config={"flush": "ack"})
         with sync.connect(servers) as client, client.producer() as producer:
             producer.send("orders", b"x", partition=0)
