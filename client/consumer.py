@@ -13,7 +13,7 @@ from ottla.protocol.records import EARLIEST, LATEST
 
 from .cluster.metadata import Cluster
 from .consume.arguments import check_batches, check_count, check_ends, check_offset, chosen_partitions
-from .consume.fetcher import Fetcher
+from .consume.fetcher import BatchMemory, Fetcher
 from .consume.last_records import seek_to_last
 from .consume.options import ConsumerOptions, LogTruncated, Partition, consumer_closed
 from .consume.positions import Places
@@ -236,6 +236,7 @@ class Consumer(Places, Generic[K, V]):
                 self._hold_what_is_done(ends, held)
                 if len(held) == len(self._fetcher.partitions):
                     return
+                self._reader.free_batch()
                 fetched = await self._fetcher.next(self._options.request_timeout_s)
                 if fetched is None:
                     raise self._fetcher.stalled()
@@ -264,6 +265,10 @@ class Consumer(Places, Generic[K, V]):
                 self._fetcher.pause((partition,), held_back=True)
                 if end is not None and position is not None and position > end and partition.has_read:
                     self._fetcher.seek(partition, Offset(end))
+
+    def limit_memory(self, memory: BatchMemory) -> None:
+        """Ask ``memory`` before each batch is decoded, and keep only one decoded batch. Nodes use this."""
+        self._fetcher.memory = memory
 
     def decode_elsewhere(self) -> Decode | None:
         """Leave decoding to another thread, as ``Reader.decode_elsewhere`` does."""

@@ -9,7 +9,9 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Protocol
 
+from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, Offset, TopicId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame
@@ -33,6 +35,16 @@ ENDS_AGE_S = 3.0
 """How often the ends of partitions are looked up that no fetch updates: paused, held back, or with a full buffer."""
 
 
+class BatchMemory(Protocol):
+    """Limits the memory of decoded batches, for a process with many consumers."""
+
+    async def reserve(self, batch: RecordBatch) -> None:
+        """Wait until this batch may be decoded. The one before it is not in use any more."""
+
+    def release(self) -> None:
+        """Note that no batch is in use."""
+
+
 class Fetcher:
     """Prefetches the partitions of one consumer.
 
@@ -46,6 +58,7 @@ class Fetcher:
         self.partitions: dict[TopicPartition, Partition] = {}
         self.growing: dict[str, TopicId] = {}
         self.read_ahead = ReadAhead()
+        self.memory: BatchMemory | None = None
         self._asked_bytes = 0
         self._jobs = Jobs(self._schedule)
         self._exchange = FetchExchange(cluster, options, self.read_ahead, mute=self._mute, fail=self.fail)
@@ -102,11 +115,21 @@ class Fetcher:
         self._cluster.check_loop()
         try:
             async with asyncio.timeout(timeout_s):
-                while (fetched := self._pop()) is None:
+                while True:
+                    if self.memory is not None:
+                        await self._reserve(self.memory)
+                    if (fetched := self._pop()) is not None:
+                        return fetched
                     await self.read_ahead.wait()
-                return fetched
         except TimeoutError:
             return None
+
+    async def _reserve(self, memory: BatchMemory) -> None:
+        item = self.read_ahead.peek()
+        if isinstance(item, Fetched):
+            await memory.reserve(item.batch)
+        else:
+            memory.release()
 
     def _pop(self) -> Fetched | None:
         if self.closed:
@@ -363,7 +386,9 @@ class Fetcher:
     def _begin_fetch(self, source: Source, partitions: list[Partition]) -> None:
         options = self._options
         room = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._asked_bytes
-        max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, room)
+        # A long poll at one broker must leave room for the others.
+        share = max(1, options.prefetch_bytes // max(1, len(self._cluster.brokers)))
+        max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, room)
         if max_bytes <= 0:
             return
         for partition in partitions:

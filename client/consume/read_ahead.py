@@ -32,6 +32,10 @@ class ReadAhead:
                 return item
         return None
 
+    def peek(self) -> Item | None:
+        """Return the item that ``pop`` would return."""
+        return next((item for item in self._items if item.generation == item.partition.generation), None)
+
     def pop_of(self, partition: Partition) -> Fetched | None:
         """Remove and return the next item if it is a batch of this partition, or return None."""
         while self._items:

@@ -183,8 +183,16 @@ class Reader:
         Before a batch with schemas is read, this asks for them. If that fails, the next call tries again.
         """
         if not self._unlearnt:
+            self.free_batch()
             self.open(await self._fetcher.next(None))
         await self.learn()
+
+    def free_batch(self) -> None:
+        """Forget the batch whose records have all been returned, if memory is limited."""
+        if self._fetcher.memory is not None and (opened := self._opened) is not None and opened.peek() is None:
+            self._read_before += opened.taken
+            self._opened = None
+            opened.partition.settle()
 
     async def learn(self) -> None:
         """Ask for the schemas of the current batch, if they are not known yet. Raises OttlaError."""
@@ -201,7 +209,7 @@ class Reader:
         try:
             while True:
                 batch += islice(self.here(), max_records - len(batch))
-                if len(batch) >= max_records or max_wait is None:
+                if len(batch) >= max_records or max_wait is None or self._fetcher.memory is not None:
                     return
                 fetched = await self._fetcher.next(max(0.0, deadline_s - self._clock.monotonic()))
                 if fetched is None:

@@ -28,7 +28,7 @@ from .batch_format import (
     Record,
 )
 from .checksum import crc32c
-from .compression import Compression, decompress
+from .compression import Compression, decompress, decompressed_size_bound
 from .record_decoder import Columns, decode_records
 
 _OFFSET = struct.Struct(">q")
@@ -219,6 +219,14 @@ class RecordBatch:
     def records(self, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:
         """Return the records in order. Raises CorruptBatch if one is invalid."""
         return self.columns(max_bytes).rows(Record)
+
+    def decompressed_bytes_max(self) -> int:
+        """Return a size that the records do not exceed when they are decompressed. 0: they cannot be."""
+        try:
+            bound = decompressed_size_bound(self.compression, memoryview(self.buffer)[HEADER_SIZE:])
+        except CorruptBatch:
+            return 0
+        return min(bound, MAX_DECOMPRESSED_BYTES)
 
     def columns(self, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> Columns:
         """Return the records as one list per field. Raises CorruptBatch if one is invalid."""

@@ -213,6 +213,14 @@ async def test_what_is_read_ahead_is_bounded() -> None:
             assert fetcher.read_ahead.buffered_bytes == 0
 
 
+async def test_a_long_poll_at_one_broker_leaves_room_for_the_others() -> None:
+    async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
+        topic = cluster.create("t", 3)
+        fill(topic, 2, 5)
+        async with client.consumer("t", max_wait_ms=60_000, prefetch_bytes=1 << 20) as consumer:
+            assert offsets(await asyncio.wait_for(take(consumer, 5), 50), 2) == list(range(5))
+
+
 async def test_a_full_partition_does_not_hold_up_another_and_a_long_poll_not_itself() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 2)
