@@ -46,15 +46,25 @@ class FilePiece:
 
     def read(self) -> bytes:
         """Return all bytes that were not sent. Blocks. Raises OSError."""
+        return self.peek(self._left)
+
+    def peek(self, size: int) -> bytes:
+        """Return the next bytes, at most ``size``. Blocks. Raises OSError."""
         self._check()
+        size = min(size, self._left)
         try:
-            data = self._file.read(self._position, self._left)
-            if len(data) < self._left:
+            data = self._file.read(self._position, size)
+            if len(data) < size:
                 raise _too_short()
         except OSError:
             self._file.has_failed = True
             raise
         return data
+
+    def skip(self, size: int) -> None:
+        """Note that the caller has sent the next ``size`` bytes."""
+        self._position += size
+        self._left -= size
 
     def send(self, socket: int) -> None:
         """Send all bytes to a socket, given by its descriptor.

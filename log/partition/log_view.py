@@ -12,7 +12,7 @@ from ..model import LeaderEpoch, Offset, OffsetAndEpoch, ProducerEpoch, Producer
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.segment import Segment
 from ..segment.segment_facts import SegmentFacts
-from ..segment.segment_reader import offset_after, without_empty_batches
+from ..segment.segment_reader import PIECE_BYTES_MIN, offset_after, without_empty_batches
 from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .leader_epochs import LeaderEpochCache
@@ -136,8 +136,10 @@ class LogView:
         if offset >= self.empty_batches_end:
             return self.pass_on(offset, max_bytes, upper_bound)
         data = self.read(offset, max_bytes, upper_bound)
-        if not data or (kept := without_empty_batches(data)):
-            return data and kept
+        if (kept := without_empty_batches(data)) is data:  # a piece of the file needs no memory while it is sent
+            return self.pass_on(offset, max_bytes, upper_bound) if len(data) >= PIECE_BYTES_MIN else data
+        if kept:
+            return kept
         offset = self._skip_empty(offset, upper_bound)
         data = self.read(offset, max_bytes, upper_bound)
         return without_empty_batches(data) or data

@@ -105,10 +105,16 @@ class SegmentReader:
         if end - start > max_bytes:
             after = self.index.batch_not_above(start + max_bytes)
             if after is None or after.position <= start or (first := self._indexed_start(after)) is None:
-                return 0, 0
+                return start, self._size_of_large_batch(start, end, max_bytes)
             end = after.position
             self._remember_start(first, end)  # the reader's next offset
         return start, end - start
+
+    def _size_of_large_batch(self, start: int, end: int, max_bytes: int) -> int:
+        """Return the size of the batch at ``start`` if it is sound and has more than ``max_bytes``. Otherwise 0."""
+        batch = self._header_at(start) if end - start >= PIECE_BYTES_MIN else None
+        is_large = batch is not None and max_bytes < batch.size_bytes <= end - start
+        return batch.size_bytes if batch is not None and is_large and batch.last_offset < self.next_offset else 0
 
     def scan(self, position: int = 0, *, content: bool = False) -> Iterator[ScannedBatch]:
         """Yield the batches from ``position``, where one must start, without their records unless ``content`` is true.

@@ -216,6 +216,21 @@ def test_reads(storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch, way: s
             read(Offset(outside), 100, log.log_end_offset)
 
 
+def test_a_batch_above_the_limit_of_a_read_is_not_copied(
+    storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = open_log(storage)
+    for _ in range(3):
+        log.append_as_leader(batch(1, value=bytes(100_000)), E0)
+    size = len(log.read(Offset(1), 1, Offset(3)))
+    monkeypatch.setattr(
+        type(log.segments[0]._file), "piece", lambda file, position, length: ("piece", position, length)
+    )
+    for empty_end in (0, 3):
+        log.empty_batches_end = Offset(empty_end)
+        assert log.read_without_empty(Offset(1), 16_000, Offset(3)) == ("piece", size, size)
+
+
 def test_a_full_disk_changes_nothing_and_heals(storage: CrashingStorage) -> None:
     log = open_log(storage)
     log.append_as_leader(batch(1, producer=(9, 0, 0)), E0)
