@@ -6,12 +6,15 @@ from collections.abc import Callable
 
 from aiohttp import web
 
+from .concurrency.budgets import Budgets
 from .config import Settings
-from .http.guard import Guard
+from .http.guard import Guard, GuardedPortLimits
 from .observability.tls_failures import port_of
 
 HEADER_BYTES_MAX = 32 << 10
 """Limit for one header. A token with the 200 groups that Entra puts into one has more than aiohttp's 8 KB."""
+UNREAD_BODY_BYTES = 8 << 10
+"""aiohttp stops reading a body when it has twice as much that the handler has not read."""
 
 
 class HttpListener:
@@ -20,6 +23,7 @@ class HttpListener:
     def __init__(
         self,
         settings: Settings,
+        budgets: Budgets,
         on_kafka: Callable[[str], None] = lambda host: None,
         over_quota_s: Callable[[str], float] = lambda host: 0.0,
     ) -> None:
@@ -27,7 +31,8 @@ class HttpListener:
         self._settings = settings
         self._on_kafka = on_kafka
         self._over_quota_s = over_quota_s
-        self._port = port_of(settings, self._protocol)
+        self._port = port_of(settings, self._protocol, GuardedPortLimits(budgets, lambda: self.guard))
+        self._files = budgets.files
         self._runner: web.AppRunner | None = None
 
     async def open(self, app: web.Application, host: str, port: int) -> int:
@@ -39,6 +44,8 @@ class HttpListener:
             keepalive_timeout=75,
             shutdown_timeout=1,
             max_field_size=HEADER_BYTES_MAX,
+            read_bufsize=UNREAD_BODY_BYTES,
+            auto_decompress=False,  # http/memory.py does this, within a limit
         )
         await self._runner.setup()
         assert self._runner.server is not None
@@ -48,6 +55,7 @@ class HttpListener:
             handshake_s=self._settings.handshake_timeout_ms / 1000,
             on_kafka=self._on_kafka,
             over_quota_s=self._over_quota_s,
+            files=self._files,
         )
         return await self._port.open(host, port)
 

@@ -21,6 +21,7 @@ from ottla.raft.membership.forming_desk import FormingDesk
 from ottla.raft.membership.joining import JOIN_PATH, JoinDesk
 from ottla.raft.membership.survey import RECOVERY_PATH, RecoveryDesk
 
+from .concurrency.budgets import Budgets
 from .config import Settings
 from .control.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
 from .http.console_pages import ConsolePages
@@ -37,10 +38,11 @@ from .http.logins.routes import (
     WORKER_CERTIFICATES_PATH,
 )
 from .http.measuring import measuring
+from .http.memory import within_budget
 from .http.problem import problem, problems
 from .http.quotas import within_quota
 from .http.session import show_session
-from .http.streams import STREAM_PATH, InflightBudget
+from .http.streams import STREAM_PATH
 from .http.worker_certificates import WorkerCertificates
 from .http_listener import HttpListener
 from .lifecycle.assembly import Parts
@@ -98,6 +100,7 @@ class HttpDoor:
         node: NodeView,
         settings: Settings,
         metrics: Metrics,
+        budgets: Budgets,
         desk: FormingDesk,
         joining: JoinDesk,
         recovery: RecoveryDesk,
@@ -106,13 +109,13 @@ class HttpDoor:
         self._node = node
         self._settings = settings
         self._metrics = metrics
-        self._total = InflightBudget(settings.inflight_bytes_max)
-        self._listener = HttpListener(settings, self._note_kafka_client, self._over_quota_s)
+        self._budgets = budgets
+        self._listener = HttpListener(settings, budgets, self._note_kafka_client, self._over_quota_s)
         self._registry: HttpListener | None = None
         self._quiet_until_s = 0.0
         self._logins = logins
         self._entrance = Entrance(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
-        self._streams = ClientStreams(settings, metrics, self._total, logins)
+        self._streams = ClientStreams(settings, metrics, budgets.memory, logins)
         self._app = self._make_app(desk, joining, recovery)
 
     def _listeners(self) -> list[HttpListener]:
@@ -121,6 +124,7 @@ class HttpDoor:
     def _empty_app(self, listener: HttpListener) -> web.Application:
         return web.Application(
             middlewares=[
+                within_budget(self._budgets.memory, self._settings.stream_send_timeout_ms / 1000),
                 measuring(self._metrics.by_request),
                 note_speech(lambda: listener.guard),
                 problems,
@@ -197,7 +201,7 @@ class HttpDoor:
 
     async def open_registry(self, host: str, port: int) -> int:
         """Listen on a second port, which has only the schema registry. The rest is as for ``open``."""
-        self._registry = HttpListener(self._settings, over_quota_s=self._over_quota_s)
+        self._registry = HttpListener(self._settings, self._budgets, over_quota_s=self._over_quota_s)
         app = self._empty_app(self._registry)
         app.router.add_get("/", self._greet)
         self._add_registry(app)
@@ -229,11 +233,6 @@ class HttpDoor:
         hint = "The Kafka listener is off on this node." if port is None else f"Kafka clients connect to port {port}."
         log.warning("http.kafka_client", host=host, hint=hint)
 
-    @property
-    def inflight(self) -> InflightBudget:
-        """The budget for bytes of unanswered requests, which the HTTP and Kafka listeners share."""
-        return self._total
-
     def stop_listening(self) -> None:
         """Accept no new connections. The controller's probe then finds out that this node is gone."""
         for listener in self._listeners():
@@ -247,7 +246,7 @@ class HttpDoor:
 
     async def answered(self) -> None:
         """Wait until every request has been answered."""
-        await self._total.idle()
+        await self._budgets.memory.idle()
 
     async def close(self) -> None:
         """Close every connection."""

@@ -12,8 +12,9 @@ import structlog
 
 from ottla.protocol.errors import OttlaError
 
+from .concurrency.file_budget import raise_file_limit
 from .concurrency.garbage import ShortCollections
-from .concurrency.memory import keep_freed_memory
+from .concurrency.memory import keep_freed_memory, return_freed_memory
 from .config import Settings
 from .lifecycle.startup import DISK_ERRORS, NodeStopped, StartAgain, disk_refused
 from .node import Node
@@ -35,9 +36,10 @@ def run_node(
     Raises OttlaError if the node cannot start, or must stop by itself.
     """
     configure_logs(settings.log_level)
-    ShortCollections().start()
+    collections = ShortCollections()
+    collections.start()
     keep_freed_memory()
-    main = _run(settings, version, announce, lifeline)
+    main = _run(settings, version, announce, lifeline, collections)
     try:
         import uvloop
     except ImportError:
@@ -45,12 +47,20 @@ def run_node(
     return uvloop.run(main)
 
 
-async def _run(settings: Settings, version: str, announce: Callable[[Node], None] | None, lifeline: int | None) -> int:
+async def _run(
+    settings: Settings,
+    version: str,
+    announce: Callable[[Node], None] | None,
+    lifeline: int | None,
+    collections: ShortCollections,
+) -> int:
+    files_max = raise_file_limit()
     asked = _SignalledStop()
     if lifeline is not None:
         asked.follow_pipe(lifeline)
     while True:
-        node = Node(settings, version=version, report=_tell, set_log_level=set_log_level)
+        node = Node(settings, version=version, report=_tell, set_log_level=set_log_level, files_max=files_max)
+        returning = asyncio.create_task(return_freed_memory(node.budgets.memory, collections.collect_all))
         asked.follow(_reader_of_certificates(node))
         try:
             return await _live(node, asked, announce)
@@ -58,6 +68,8 @@ async def _run(settings: Settings, version: str, announce: Callable[[Node], None
             if asked.first.done():
                 return EXIT_DONE
             _tell(f"{why.code}: {why}. This node starts again.")
+        finally:
+            returning.cancel()
 
 
 async def _live(node: Node, asked: "_SignalledStop", announce: Callable[[Node], None] | None) -> int:

@@ -13,7 +13,7 @@ import structlog
 
 from ottla.log.environment.chance import Chance, SystemChance, new_id
 from ottla.log.environment.clock import Clock, SystemClock
-from ottla.log.environment.storage import Storage, SystemStorage
+from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
 from ottla.protocol.errors import OttlaError
@@ -31,7 +31,10 @@ from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.session import PeerSession
 
+from .concurrency.budgets import Budgets
 from .concurrency.environment import Doors
+from .concurrency.file_budget import LIMIT_MAX, FileBudget
+from .concurrency.memory_budget import MemoryBudget
 from .concurrency.threads import Workers
 from .config import Settings, option_of
 from .control.node_ids import NodeIds
@@ -64,7 +67,6 @@ from .security.remembered_mode import RememberedMode
 from .security.security_log import SecurityLog
 from .tls.between_nodes import TlsBetweenNodes
 from .tls.certificates import Certificates
-from .tls.room import note_limit
 
 log = structlog.get_logger(__name__)
 
@@ -76,7 +78,7 @@ class Node:
     """One node of the cluster.
 
     ``start`` returns when the node is ready. ``stop`` drains it by default. ``failed`` resolves if the node must stop
-    by itself.
+    by itself. ``files_max`` is the process's limit of open files.
     """
 
     def __init__(
@@ -90,15 +92,19 @@ class Node:
         report: Callable[[str], None] = lambda line: None,
         set_log_level: Callable[[str], None] = lambda level: None,
         can_use_tls: bool = True,
+        files_max: int = LIMIT_MAX,
     ) -> None:
         self.settings = settings
-        self.storage = storage or SystemStorage()
         self.clock = clock or SystemClock()
+        self.budgets = Budgets(MemoryBudget(settings.inflight_bytes_max), FileBudget(self.clock, files_max))
+        self.storage = storage or self.budgets.files.storage
         self.chance = chance or SystemChance()
         self.path = Path(settings.data)
         self.state = "starting"
         # Each request reads this clock several times, so SystemClock's extra call is avoided.
         self.metrics = Metrics(time.monotonic if clock is None else clock.monotonic, settings.request_slow_ms)
+        self.metrics.registry.register(self.budgets.memory)
+        self.metrics.registry.register(self.budgets.files)
         self.port = 0
         self.schemas_port: int | None = None  # the second port, which has only the schema registry
         self.parts: Parts | None = None
@@ -162,7 +168,7 @@ class Node:
             await self._certificate.begin(directory.identity, mode.security())
         issued = issued_tokens(self.settings, self.clock, self._security_log.hashing.run)
         logins = HttpLogins(mode.security, secret, self.clock, self.chance, self._security_log, issued)
-        self._http = HttpDoor(self, self.settings, self.metrics, desk, joining, recovery, logins)
+        self._http = HttpDoor(self, self.settings, self.metrics, self.budgets, desk, joining, recovery, logins)
         await self._open_ports(self._http)
         self._session = aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=None), connector=aiohttp.TCPConnector(limit=0)
@@ -212,7 +218,8 @@ class Node:
         self.port = await self._listen(http.open, self.settings.http_address, "http")
         if (address := self.settings.schemas_address) is not None:
             self.schemas_port = await self._listen(http.open_registry, address, "schemas_http")
-        self._kafka = await open_kafka(self.settings, self.metrics, http.inflight)
+        self._kafka = await open_kafka(self.settings, self.metrics, self.budgets)
+        self.budgets.files.warn_if_low(self.settings.connections_max)
         if self.certificates is not None:
             self.certificates.when_ready(self._answer_tls)
 
@@ -231,7 +238,6 @@ class Node:
 
     def _answer_tls(self) -> None:
         """Answer TLS at all ports."""
-        note_limit(self.settings.connections_max)
         assert self.certificates is not None
         assert self._http is not None
         self._http.answer_tls(self.certificates.context)
@@ -342,6 +348,7 @@ class Node:
             PeerSession(session, self._peer_tls),
             timing_syncs(self._workers.run_for_raft, self.clock, self.metrics.quorum_syncs),
             self._workers.run_for_logs,
+            self.budgets,
             self._set_log_level,
             self.certificates,
             self._peer_tls,
@@ -495,3 +502,4 @@ class Node:
             await self._http.close()
         if self._session is not None:
             await self._session.close()
+        self.budgets.memory.close()

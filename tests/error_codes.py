@@ -275,7 +275,11 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
         "The node has too many connections, or 200 event streams.",
-        "Use another node, or raise `connections.max`.",
+        "Use another node, or raise `connections.max` or the [limit of open files](operations.md#open-files).",
+    ),
+    "MEMORY-LIMIT": (
+        "The request has waited too long for [memory](operations.md#memory). Nothing was written.",
+        "Try again, or raise `inflight.bytes.max`.",
     ),
     "CONFIG INVALID-CONFIG INVALID-REQUEST INVALID-REQUIRED-ACKS": (
         "A setting, an argument or the request is wrong.",

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from .masks import KEY_BYTES, apply_mask
+from .message_memory import MessageMemory
 from .spare_buffer import SpareBuffer
 
 Payload: TypeAlias = bytes | bytearray
@@ -113,7 +114,8 @@ class FrameReader:
 
     ``take`` runs in the call that completes the message. It may call ``pause``; the rest then waits until ``resume``.
     ``masked`` is true if the peer must mask its frames, as clients do. ``message_bytes_max`` (at least 125) limits a
-    message, all fragments together. The readers of one event loop may share ``spare``.
+    message, all fragments together. The readers of one event loop may share ``spare``. If ``memory`` is set, each large
+    or fragmented message has a reservation until it is complete.
     """
 
     def __init__(
@@ -137,6 +139,7 @@ class FrameReader:
         self._filled = 0
         self._fragments: bytearray | None = None
         self._fragments_opcode = 0
+        self.memory: MessageMemory | None = None
         self.paused = False
         self.is_idle = True  # no message is incomplete, waiting or being decoded, and there is no pause
 
@@ -251,7 +254,21 @@ class FrameReader:
     def _end_large(self, head: _Head) -> None:
         body, self._body, self._head = self._body, bytearray(), None
         self._spare.offer(body)
+        if self.memory is not None and head.final and self._fragments is None:
+            self.memory.release()
         self._complete(head, body)
+
+    def drop(self) -> None:
+        """Free the buffer of an incomplete message, because the connection is lost."""
+        self._body, self._head, self._fragments = bytearray(), None, None
+        if self.memory is not None:
+            self.memory.close()
+
+    def _reserve(self, head: _Head) -> bool:
+        """Reserve memory for the message that this frame begins. Returns False if its rest must not be read yet."""
+        if self.memory is None or self._fragments is not None or not head.opcode:
+            return True
+        return self.memory.reserve(head.size if head.final else self._max)
 
     # --- frames ------------------------------------------------------------------------------------------------------
 
@@ -279,7 +296,10 @@ class FrameReader:
         return bytearray(data) if head.key else bytes(data)
 
     def _begin_large(self, head: _Head, data: memoryview) -> None:
-        self._body = self._spare.take(head.size) or bytearray(min(head.size, len(data) + GROW_BYTES))
+        if self._reserve(head):
+            self._body = self._spare.take(head.size) or bytearray(min(head.size, len(data) + GROW_BYTES))
+        else:
+            self._body = bytearray(len(data))
         memoryview(self._body)[: len(data)] = data  # a bytearray itself would copy ``data`` twice
         self._filled = len(data)
         self._head = head
@@ -342,8 +362,11 @@ class FrameReader:
 
     def _gather(self, head: _Head, payload: Payload) -> None:
         if self._fragments is None:
+            self._reserve(head)
             self._fragments, self._fragments_opcode = bytearray(), head.opcode
         self._fragments += payload
         if head.final:
             message, self._fragments = self._fragments, None
+            if self.memory is not None:
+                self.memory.release()
             self._take(self._fragments_opcode, message)

@@ -15,17 +15,64 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
+
+from .tls_transport import TlsTransport, handshake, linger
 
 HANDSHAKE = b"\x16"
 HEADER_BYTES = 5
 """A TLS record begins with its type, a version (2 bytes) and the length of the rest (2 bytes)."""
 HELLO_BYTES_MAX = 16 << 10
 BACKLOG = 1024
-ACCEPTED_AT_ONCE = 100
+ACCEPTED_AT_ONCE = 16
+HANDSHAKES_AT_ONCE = 16
+ALERT_S = 1.0
+"""How long a client may take to read why its handshake has failed."""
 RETRY_S = 1.0
 """Without a free file descriptor, connections wait so long in the system."""
-GOODBYE_S = 10.0
-"""How long a connection that this side closes waits for the client's last message."""
+
+
+class PortLimits:
+    """What a port reports to the limits of its process, and asks them. This base class sets no limits."""
+
+    refusal = b""
+    """The bytes that a connection gets before it is closed for lack of file descriptors."""
+
+    def is_short_of_files(self, descriptor: int, opening: int) -> bool:
+        """Return whether the process must keep the descriptor of a new connection for other work.
+
+        ``opening`` is the number of connections that have no protocol yet.
+        """
+        return False
+
+    def close_unused(self) -> bool:
+        """Close a connection that matters less than a new one. Returns False if there is none."""
+        return False
+
+    def refused(self) -> None:
+        """Note that a connection was closed for lack of file descriptors."""
+
+    def count(self, change: int, *, has_tls: bool) -> None:
+        """Note that a connection was opened (1) or closed (-1)."""
+
+
+class _CountedSocket(socket.socket):
+    """A socket that reports its end. asyncio closes it, and uvloop detaches it."""
+
+    on_closed: Callable[[], None] | None = None
+
+    def close(self) -> None:
+        self._report()
+        super().close()
+
+    def detach(self) -> int:
+        self._report()
+        return super().detach()
+
+    def _report(self) -> None:
+        report, self.on_closed = self.on_closed, None
+        if report is not None:
+            report()
 
 
 class Port:
@@ -43,8 +90,10 @@ class Port:
         first_s: float = 10.0,
         waiting_max: int = 2_000,
         on_failed: Callable[[str, Exception], None] = lambda host, error: None,
+        limits: PortLimits | None = None,
     ) -> None:
         self._protocol = protocol
+        self._limits = limits or PortLimits()
         self._context: Callable[[], ssl.SSLContext | None] = lambda: None
         self._first_s = first_s
         self._waiting_max = waiting_max
@@ -53,6 +102,7 @@ class Port:
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}  # have not sent enough to decide
         self._wanted: dict[socket.socket, int] = {}  # bytes without which the loop does not wake up for them
         self._hellos: deque[socket.socket] = deque()  # wait for their turn
+        self._handshakes = asyncio.Semaphore(HANDSHAKES_AT_ONCE)
         self._opening: dict[asyncio.Task[None], None] = {}
 
     async def open(self, host: str, port: int) -> int:
@@ -119,13 +169,34 @@ class Port:
                 loop.call_later(RETRY_S, self._accept_again, listening)
                 return
             sock.setblocking(False)
-            if self._context() is None:
-                self._begin(sock, None)
-                continue
-            if len(self._silent) >= self._waiting_max:
-                self._drop(next(iter(self._silent)))
-            self._silent[sock] = loop.call_later(self._first_s, self._drop, sock)
-            loop.add_reader(sock, self._look, sock)
+            if self._limits.is_short_of_files(
+                sock.fileno(), len(self._silent) + len(self._hellos) + len(self._opening)
+            ):
+                self._replace_or_refuse(sock)
+                return  # a closed transport frees its descriptor in the next pass of the event loop
+            self._admit(sock)
+
+    def _admit(self, sock: socket.socket) -> None:
+        if self._context() is None:
+            self._begin(sock, None)
+            return
+        if len(self._silent) >= self._waiting_max:
+            self._drop(next(iter(self._silent)))
+        loop = asyncio.get_running_loop()
+        self._silent[sock] = loop.call_later(self._first_s, self._drop, sock)
+        loop.add_reader(sock, self._look, sock)
+
+    def _replace_or_refuse(self, sock: socket.socket) -> None:
+        """Keep a connection only if an unused one can be closed for it."""
+        self._limits.refused()
+        if self._silent:
+            self._drop(next(iter(self._silent)))
+        elif not self._limits.close_unused():
+            with sock, suppress(OSError):
+                sock.send(self._limits.refusal)
+                sock.recv(HELLO_BYTES_MAX)  # unread bytes would reset the connection
+            return
+        self._admit(sock)
 
     def _accept_again(self, listening: socket.socket) -> None:
         if listening in self._listening:
@@ -162,8 +233,8 @@ class Port:
             asyncio.get_running_loop().call_soon(self._next_handshake)
 
     def _next_handshake(self) -> None:
-        """Begin one handshake in each pass of the event loop. A crowd of clients then delays nobody else for long."""
-        if self._hellos:
+        """Begin a few handshakes in each pass of the event loop. A crowd of clients then delays nobody for long."""
+        for _ in range(min(len(self._hellos), HANDSHAKES_AT_ONCE)):
             self._begin(self._hellos.popleft(), self._context())
         if self._hellos:
             asyncio.get_running_loop().call_soon(self._next_handshake)
@@ -203,11 +274,34 @@ class Port:
             sock.close()
             return
         if context is None:
-            await loop.connect_accepted_socket(self._protocol, sock)
+            counted = _CountedSocket(fileno=sock.detach())
+            counted.setblocking(False)
+            counted.on_closed = self._count(has_tls=False)
+            try:
+                await loop.connect_accepted_socket(self._protocol, counted)
+            except OSError:
+                counted.close()
             return
-        try:
-            await loop.connect_accepted_socket(
-                self._protocol, sock, ssl=context, ssl_handshake_timeout=self._first_s, ssl_shutdown_timeout=GOODBYE_S
+        with suppress(OSError):  # the client has left
+            await self._open_tls(sock, context, host)
+
+    async def _open_tls(self, sock: socket.socket, context: ssl.SSLContext, host: str) -> None:
+        with ExitStack() as on_failure:
+            secured = on_failure.enter_context(
+                context.wrap_socket(sock, server_side=True, do_handshake_on_connect=False)
             )
-        except (OSError, TimeoutError) as error:
-            self._on_failed(host, error)
+            on_closed = on_failure.callback(self._count(has_tls=True))
+            try:
+                async with asyncio.timeout(self._first_s):
+                    await handshake(secured, self._handshakes)
+            except OSError as error:
+                self._on_failed(host, error)
+                await linger(secured, ALERT_S)
+                return
+            TlsTransport(secured, self._protocol(), on_closed)
+            on_failure.pop_all()
+
+    def _count(self, *, has_tls: bool) -> Callable[[], None]:
+        """Count a connection. Returns the function that reports its end."""
+        self._limits.count(1, has_tls=has_tls)
+        return lambda: self._limits.count(-1, has_tls=has_tls)

@@ -26,6 +26,7 @@ from .frames import (
 )
 from .keepalive import Keepalive
 from .masks import Keys, apply_mask
+from .message_memory import TIGHT_READ_BYTES, MessageMemory
 from .passing_on import Part, PartWriter
 from .spare_buffer import SpareBuffer
 from .tls import server_certificate
@@ -87,7 +88,7 @@ class Stream(asyncio.BufferedProtocol):
         on_lost: Callable[[], None] = lambda: None,
     ) -> None:
         self._transport: Final = transport
-        self._parts = PartWriter(transport)
+        self._parts = PartWriter(transport, self._note_room)
         self._http = http
         self._keys = Keys(mask) if mask is not None else None
         self._on_lost = on_lost
@@ -142,7 +143,7 @@ class Stream(asyncio.BufferedProtocol):
         """Send one binary message, given in parts. This never waits; see ``drain``. Raises StreamEnded."""
         if (not self._plain and self.closed) or self._transport.is_closing():
             raise StreamEnded(self.reason)
-        if len(parts) == 1 and type(payload := parts[0]) is bytes and len(payload) <= JOIN_BYTES_MAX:
+        if len(parts) == 1 and type(payload := parts[0]) is bytes and len(payload) <= JOIN_BYTES_MAX and self.writable:
             keys = self._keys
             self._transport.write(small_frame(payload) if keys is None else small_masked_frame(payload, keys.next()))
         else:
@@ -168,18 +169,24 @@ class Stream(asyncio.BufferedProtocol):
             masked = bytearray().join(parts)
             apply_mask(key, masked)
             head, parts = head + key, (masked,)
-        if size <= JOIN_BYTES_MAX:
+        if size > JOIN_BYTES_MAX:
+            self._parts.write((head, *parts))
+        elif self.writable:
             self._transport.write(b"".join((head, *parts)))
         else:
-            self._parts.write((head, *parts))
+            self._parts.write((b"".join((head, *parts)),))
 
     def pause_writing(self) -> None:
         """Called by the transport when its write buffer is full."""
         self.writable = False
         self._writable.clear()
+        self._parts.pause()
 
     def resume_writing(self) -> None:
         """Called by the transport when its write buffer has room again."""
+        self._parts.resume()
+
+    def _note_room(self) -> None:
         self.writable = True
         self._writable.set()
 
@@ -209,6 +216,17 @@ class Stream(asyncio.BufferedProtocol):
         if not self._held and not self._queue:
             self._read_on()
 
+    def limit_memory(self, memory: MessageMemory, write_buffer_bytes: int) -> None:
+        """Reserve memory for large incoming messages. Call ``memory_granted`` when a waiting reservation is granted."""
+        self._reader.memory = memory
+        self._transport.set_write_buffer_limits(high=write_buffer_bytes)
+
+    def memory_granted(self) -> None:
+        """Continue to read the message whose reservation had to wait."""
+        if self._reading_stopped and not self._transport.is_closing():
+            self._reading_stopped = False
+            self._transport.resume_reading()
+
     def pause(self) -> None:
         """Stop passing on messages. New ones wait; above BACKLOG_BYTES the stream stops reading."""
         self._held = True
@@ -230,6 +248,8 @@ class Stream(asyncio.BufferedProtocol):
             return
         if self._ended.is_set():
             self._tell_end()
+        elif self._reader.memory is not None and self._reader.memory.is_waiting:
+            self._stop_reading()
         elif self._reading_stopped and not self._transport.is_closing():
             self._reading_stopped = False
             self._transport.resume_reading()
@@ -237,7 +257,10 @@ class Stream(asyncio.BufferedProtocol):
     def get_buffer(self, sizehint: int) -> memoryview:
         """Called by the transport for a buffer to receive into."""
         reader = self._reader
-        return reader.scratch if reader.is_idle else reader.buffer()
+        buffer = reader.scratch if reader.is_idle else reader.buffer()
+        if reader.memory is not None and reader.memory.is_tight and buffer is reader.scratch:
+            return buffer[:TIGHT_READ_BYTES]
+        return buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         """Called by the transport when ``nbytes`` were received into the buffer."""
@@ -255,7 +278,13 @@ class Stream(asyncio.BufferedProtocol):
             return
         self._guarded(reader.received, nbytes)
         # Not earlier, because a transport that does not read does not notice a lost peer.
-        if reader.paused and reader.waiting_bytes >= BACKLOG_BYTES and not self._transport.is_closing():
+        memory = reader.memory
+        backlog_bytes = TIGHT_READ_BYTES if memory is not None and memory.is_tight else BACKLOG_BYTES
+        if (reader.paused and reader.waiting_bytes >= backlog_bytes) or (memory is not None and memory.is_waiting):
+            self._stop_reading()
+
+    def _stop_reading(self) -> None:
+        if not self._transport.is_closing():
             self._reading_stopped = True
             self._transport.pause_reading()
 
@@ -278,7 +307,7 @@ class Stream(asyncio.BufferedProtocol):
         self.reason = str(error)
         self._say_farewell(error.code, self.reason.encode())
         self._end()
-        if self._transport.can_write_eof() and not self._transport.is_closing():
+        if self._transport.can_write_eof() and not self._transport.is_closing() and not self._parts.is_full:
             self._transport.write_eof()
         self._loop.call_later(CLOSE_WAIT_S, self._transport.abort)
 
@@ -360,7 +389,7 @@ class Stream(asyncio.BufferedProtocol):
             self._keepalive.stop()
         self._ended.set()
         self._arrived.set()
-        self.resume_writing()
+        self._note_room()
         if not self._reader.paused or self._broken:
             self._tell_end()
 
@@ -376,6 +405,8 @@ class Stream(asyncio.BufferedProtocol):
         if exc is not None and not self.closed:
             self.reason = str(exc) or type(exc).__name__
         self._end()
+        self._parts.close()
+        self._reader.drop()
         self._http.connection_lost(exc)
         self._on_lost()
 

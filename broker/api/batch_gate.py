@@ -10,6 +10,7 @@ batches of the partition wait behind it, because a partition's batches are appen
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -25,12 +26,14 @@ from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
 
+from ..concurrency.memory_budget import MemoryBudget
 from ..replication.replica import Refused, Replica
 from .record_sampling import BatchSource, RecordSampler
 from .schema_gate import Named, SchemaGate, named_in
 
 ON_LOOP_BYTES_MAX = 32 << 10
 """Records of this size, after decompression, are validated and compressed in about a millisecond."""
+UNRESERVED_BYTES_MAX = 4 << 20
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""
 
@@ -79,7 +82,9 @@ class BatchGate:
         *,
         validates_all: bool = False,
         batch_bytes_max: int = MAX_FRAME_BYTES,
+        memory: MemoryBudget | None = None,
     ) -> None:
+        self._memory = memory
         self._run_blocking = run_blocking
         self._schemas = schemas
         self._clock = clock
@@ -147,11 +152,22 @@ class BatchGate:
             return batch
         prepared = self._prepare_on_loop(batch, config)
         if prepared is None:
-            now_ms = self._clock.now_ms()
-            prepared = await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+            prepared = await self._prepare_in_executor(batch, config)
         if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
             return refused
         return self._count(prepared, replica, source)
+
+    async def _prepare_in_executor(self, batch: memoryview, config: LogConfig) -> _Prepared:
+        """Each thread may decompress a few megabytes. More than that needs a reservation."""
+        now_ms = self._clock.now_ms()
+        if self._memory is None:
+            return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+        with suppress(DecompressionLimitExceeded):
+            unreserved = max(len(batch), UNRESERVED_BYTES_MAX)
+            return await self._run_blocking(lambda: self._prepare(batch, config, now_ms, unreserved))
+        with self._memory.reservation("decompression") as reservation:
+            await reservation.acquire(2 * max(RecordBatch.parse(batch).decompressed_bytes_max(), unreserved))
+            return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
 
     def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> memoryview | Refused:
         outcome = prepared.outcome

@@ -58,6 +58,7 @@ from ottla.protocol.security.requests import SecurityRequest
 from ottla.protocol.transactions import ListTransactionsRequest, TransactionRequest
 from ottla.wire.deadlines import Deadlines
 
+from ..concurrency.memory_budget import MemoryBudget
 from ..observability.connected_clients import ConnectedClients
 from ..observability.metrics import Metrics
 from ..observability.topic_traffic import STEP_S, History
@@ -72,6 +73,7 @@ from .batch_gate import BatchGate
 from .configs import ConfigsApi
 from .delete_records import delete_records
 from .fetch import LongPolls, fetch
+from .fetch_pacer import FetchPacer
 from .groups import GroupsApi
 from .levels import LevelsApi
 from .list_offsets import list_offsets_when_open
@@ -123,6 +125,7 @@ class Api:
         security: SecurityApi,
         security_log: SecurityLog,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
+        memory: MemoryBudget,
         metrics: Metrics,
         settings: Settings,
     ) -> None:
@@ -149,6 +152,8 @@ class Api:
         self.security_log = security_log
         self.queues = jobs.queues
         self._describe = describe
+        self.memory = memory
+        self._pacer = FetchPacer(memory)
         self._metrics = metrics
         self.request_metrics = metrics.by_request
         self.request_metrics.topic_name = self._topic_name
@@ -158,6 +163,7 @@ class Api:
             manager.clock,
             validates_all=settings.produce_validation == "all",
             batch_bytes_max=settings.frame_bytes_max,
+            memory=memory,
         )
         metrics.validated_batches = self._gate.counts
         self._transaction_gate = TransactionGate(transactions.join)
@@ -238,14 +244,17 @@ class Api:
         self, topic_id: TopicId, wanted: Iterable[Wanted], max_bytes: int, min_bytes: int, committed: bool
     ) -> list[Found] | None:
         """Answer a usual fetch at once. Otherwise do nothing, and return None."""
+        if self._pacer.is_busy:
+            return None
         found = read_usual(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)
         if found is not None:
-            self._metrics.bytes_to_consumers += sum(map(_SIZE, found))
+            self._metrics.bytes_to_consumers += (size := sum(map(_SIZE, found)))
+            self._pacer.count(len(found), size)
         return found
 
     async def fetch(self, request: FetchRequest, polls: LongPolls) -> tuple[FetchResponse, Sequence[Content]]:
         """Return results and batches in the request's order. ``polls`` belongs to the listener."""
-        response, parts = await fetch(self._manager, request, polls, self.new_partitions)
+        response, parts = await fetch(self._manager, request, polls, self.new_partitions, self._pacer)
         self._metrics.bytes_to_consumers += sum(map(len, parts))
         return response, parts
 
@@ -255,7 +264,7 @@ class Api:
         if isinstance(request, MetadataRequest):
             return await self._metadata.metadata(request, packed=packed), []
         if isinstance(request, JobRequest):
-            return await self._jobs.answer(request)
+            return await self._jobs.answer(request, self.memory.response_bytes_max())
         if isinstance(request, BackupRequest):
             return await self._backups.answer(request)
         return await self._plain(request), []

@@ -10,11 +10,13 @@ from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.records import FetchPartition, FetchRequest, FetchResponse, FetchResult
 
+from ..observability.request_metrics import waiting_as
 from ..replication.follower_reads import read_as_follower, read_replica
 from ..replication.partition_reads import read
 from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
+from .fetch_pacer import FetchPacer
 from .new_partitions import NewPartitions
 
 Answer = tuple[FetchResponse, list[Content]]
@@ -70,6 +72,7 @@ async def fetch(
     request: FetchRequest,
     polls: LongPolls | None = None,
     new_partitions: NewPartitions | None = None,
+    pacer: FetchPacer | None = None,
 ) -> Answer:
     """Answer a consumer's fetch.
 
@@ -77,19 +80,21 @@ async def fetch(
     ``max_wait_ms``, or until ``polls`` is ended, and then returns the data available. A response without data also
     waits for partitions whose logs are being opened.
     """
-    answer = await _read_or_wait(manager, request, polls)
+    answer = await _read_or_wait(manager, request, polls, pacer)
     refused = [] if any(answer[1]) else list(filter(_ERROR, answer[0].partitions))
     if refused and new_partitions is not None and await new_partitions.wait_for_logs(refused):
-        answer = await _read_or_wait(manager, request, polls)
+        answer = await _read_or_wait(manager, request, polls, pacer)
     for result in answer[0].partitions:  # only now, because a fetch may read the same batches several times
         if result.size and (replica := manager.find(TopicIdPartition(result.topic_id, result.partition))) is not None:
             replica.traffic.bytes_out += result.size
     return answer
 
 
-async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None) -> Answer:
+async def _read_or_wait(
+    manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None, pacer: FetchPacer | None
+) -> Answer:
     is_short = len(request.partitions) < TURN  # then no other task runs during a read
-    if is_short and _needs_no_wait(manager, answer := await _read_all(manager, request), request):
+    if is_short and _needs_no_wait(manager, answer := await _read_all(manager, request, pacer), request):
         return answer
     polls = LongPolls() if polls is None else polls
     deadline_s = manager.clock.monotonic() + min(request.max_wait_ms / 1000, WAIT_S_MAX)
@@ -97,7 +102,7 @@ async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: L
     watched = _watch(manager, request, poll)
     polls.add(poll)
     try:
-        if not is_short and _needs_no_wait(manager, answer := await _read_all(manager, request), request):
+        if not is_short and _needs_no_wait(manager, answer := await _read_all(manager, request, pacer), request):
             return answer
         while not polls.ended and (left_s := deadline_s - manager.clock.monotonic()) > 0:
             try:
@@ -108,14 +113,14 @@ async def _read_or_wait(manager: ReplicaManager, request: FetchRequest, polls: L
             if poll.is_over:
                 break
             poll.news.clear()
-            answer = await _read_all(manager, request)
+            answer = await _read_all(manager, request, pacer)
             if _is_complete(manager, answer, request):
                 return answer
     finally:
         polls.remove(poll)
         for replica in watched:
             replica.unwatch(poll)
-    return await _read_all(manager, request)
+    return await _read_all(manager, request, pacer)
 
 
 def _needs_no_wait(manager: ReplicaManager, answer: Answer, request: FetchRequest) -> bool:
@@ -130,8 +135,13 @@ def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> l
     return watched
 
 
-async def _read_all(manager: ReplicaManager, request: FetchRequest) -> Answer:
-    budget = min(request.max_bytes, RESPONSE_BYTES_MAX)
+async def _read_all(manager: ReplicaManager, request: FetchRequest, pacer: FetchPacer | None) -> Answer:
+    if pacer is not None and pacer.is_busy:
+        with waiting_as("queue"):
+            await pacer.wait()
+    limit = budget = min(
+        request.max_bytes, RESPONSE_BYTES_MAX if pacer is None else pacer.response_bytes_max(), RESPONSE_BYTES_MAX
+    )
     results: list[FetchResult] = []
     parts: list[Content] = []
     for number, asked in enumerate(request.partitions):
@@ -143,6 +153,8 @@ async def _read_all(manager: ReplicaManager, request: FetchRequest) -> Answer:
         results.append(result)
         parts.append(data)
         budget -= result.size
+    if pacer is not None:
+        pacer.count(len(results), limit - budget)
     return FetchResponse(tuple(results)), parts
 
 

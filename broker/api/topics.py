@@ -1,11 +1,14 @@
 """The requests CreateTopics, DeleteTopics and CreatePartitions. Every broker accepts them, and the quorum decides."""
 
+from collections.abc import Callable
+
 from ottla.log.environment.chance import Chance, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.protocol.records import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.raft.metadata.commands import (
+    Body,
     CreatePartitions,
     CreatePartitionsAssigned,
     CreateTopic3,
@@ -42,7 +45,9 @@ class TopicsApi:
         chance: Chance,
         default_partitions: int,
         default_replication_factor: int | None,
+        check_limit: Callable[[Body, int], None] = lambda body, partitions: None,
     ) -> None:
+        self._check_limit = check_limit
         self._door = door
         self._chance = chance
         self._default_partitions = default_partitions
@@ -64,6 +69,8 @@ class TopicsApi:
 
     async def _create(self, request: CreateTopicRequest, auto_created: bool) -> TopicChanged:
         body = self._creation(request, auto_created)
+        if not is_internal(request.name):
+            self._check_limit(body, body.partition_count or len(body.assignments or ()))
         with hint_at_level(self._door.level, request.configs, "topic"):
             result, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         assert isinstance(result, TopicCreation)
@@ -110,5 +117,6 @@ class TopicsApi:
             if request.assignments is None
             else CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
         )
+        self._check_limit(body, request.count - len(topic.partitions))
         _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)

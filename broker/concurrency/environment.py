@@ -10,6 +10,7 @@ from ottla.log.environment.storage import Storage
 from ottla.raft.peers.session import PeerSession, PeerTls
 
 from ..tls.certificates import Certificates
+from .budgets import Budgets
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,7 @@ class Doors:
     session: PeerSession
     run_for_raft: RunBlocking  # one call at a time: only for the Raft log
     run_for_logs: RunBlocking
+    budgets: Budgets
     set_log_level: Callable[[str], None] = lambda level: None  # sets it for the whole process
     certificates: Certificates | None = None  # None: this node cannot use TLS
     peer_tls: PeerTls | None = None

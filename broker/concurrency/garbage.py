@@ -52,6 +52,12 @@ class ShortCollections:
         gc.set_threshold(*self._thresholds)
         gc.unfreeze()
 
+    def collect_all(self) -> None:
+        """Look at all objects now, the frozen ones included."""
+        gc.unfreeze()
+        self._thawed = True
+        gc.collect()
+
     def _collected(self, phase: str, info: Mapping[str, int]) -> None:
         if phase != "stop" or info["generation"] != FULL:
             return

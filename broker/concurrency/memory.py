@@ -1,15 +1,29 @@
-"""Keeps the memory of large messages in the process, so that the next ones need no new pages from the system.
+"""Keeps the memory of large messages in the process during a load, and returns it to the system afterwards.
 
 A node receives, stores and sends messages of a megabyte, and frees each of them soon. By default, glibc returns such
 memory at once. Then the system clears new pages for the next message, which took a quarter of a leader's processor
-time.
+time. On the other hand, glibc never returns free memory that lies between allocated blocks, unless it is asked to.
 """
 
+import asyncio
 import ctypes
+import mmap
 import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from ottla.log.environment.ticks import next_tick
+
+from .memory_budget import MemoryBudget
 
 KEPT_BYTES = 32 << 20
 """So much free memory stays in the process. Larger messages are rare."""
+GROWTH_BYTES = KEPT_BYTES + (16 << 20)
+"""Free memory is returned when the process has grown by so much."""
+GARBAGE_BYTES = 64 << 20
+USED_BYTES_MIN = 8 << 20
+"""A node whose clients use less has no load."""
+CHECK_S = 5.0
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of malloc.h
 
 
@@ -22,3 +36,32 @@ def keep_freed_memory() -> bool:
     except (OSError, AttributeError):  # musl
         return False
     return bool(mallopt(_MMAP_THRESHOLD, KEPT_BYTES) and mallopt(_TRIM_THRESHOLD, KEPT_BYTES))
+
+
+async def return_freed_memory(budget: MemoryBudget, collect_garbage: Callable[[], None]) -> None:
+    """Return free memory to the system when the process has grown, and again when the load has ended.
+
+    A load leaves objects that refer to each other. They are collected only if that is worth its pause.
+    """
+    try:
+        trim, resident = ctypes.CDLL(None).malloc_trim, _resident_bytes()
+    except (OSError, AttributeError):  # not glibc on Linux
+        return
+    used = 0  # of the budget, when memory was last returned
+    at_rest = resident
+    while True:
+        await next_tick(CHECK_S)
+        resident = min(resident, now := _resident_bytes())
+        has_fallen, is_loaded = budget.used < used // 2, budget.used > USED_BYTES_MIN
+        if now > resident + GROWTH_BYTES or has_fallen:
+            await asyncio.to_thread(trim, 0)
+            if has_fallen and not is_loaded and _resident_bytes() > at_rest + GARBAGE_BYTES:
+                collect_garbage()
+                await asyncio.to_thread(trim, 0)
+            resident, used = _resident_bytes(), budget.used if is_loaded else 0
+        if not used and not is_loaded:
+            at_rest = resident
+
+
+def _resident_bytes() -> int:
+    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE

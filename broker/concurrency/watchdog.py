@@ -36,7 +36,7 @@ class Watchdog:
 
     def stop(self) -> None:
         """Cancel the timer. ``expired`` is not called any more."""
-        self._since_s = None
+        self._since_s, self._expired = None, lambda: None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -112,9 +112,12 @@ class EventStream:
                 if not coming.done():
                     await self._write(b": still here\n\n")
                     continue
-                records, coming = coming.result()[:left], None
-                await self._send(records)
-                left = None if left is None else left - len(records)
+                records, coming = coming.result(), None
+                try:
+                    await self._send(records[:left])
+                    left = None if left is None else left - len(records)
+                finally:
+                    records.clear()  # their memory is reserved only until the next batch is asked for
         finally:
             if coming is not None:
                 coming.cancel()

@@ -16,8 +16,9 @@ from aiohttp.typedefs import Handler, Middleware
 
 from ottla.raft.peers.proved import when_proved
 
-from ..tls.room import tls_connections_max
-from .first_bytes import FirstBytes
+from ..concurrency.budgets import Budgets, ClientPortLimits
+from ..concurrency.file_budget import LAST_FILES, OPERATOR_FILES, FileBudget
+from .first_bytes import READ_BYTES, FirstBytes
 from .problem import problem
 
 RESERVED_FOR_NODES = 64
@@ -25,16 +26,21 @@ RESERVED_FOR_NODES = 64
 nodes that have proved the secret do not count."""
 MAKING_ROOM = 16
 """So many waiting connections are closed at once, because looking for them takes a millisecond."""
+WAITING_WITHOUT_FILES = 12
+"""When clients have all their files, so many connections may still wait, because they could be those of nodes."""
 WITHOUT_A_PLACE = ("/internal/", "/health/")
 """Requests that need no place among the clients: a crowd of these must neither stop the quorum nor end the node."""
 TURNED_AWAY_S = 1.0
 """A refused connection is closed after this time, in which the client can read the reason."""
 
 _REASON = "this node serves connections.max connections already"
-_FULL = (
-    "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\nContent-Type: text/plain\r\n"
-    f"Ottla-Problem: {_REASON}\r\n\r\nOTTLA-TOO-MANY-CONNECTIONS: {_REASON}. Use another node.\r\n"
-).encode()
+
+
+def _refusal(reason: str) -> bytes:
+    return (
+        "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\nContent-Type: text/plain\r\n"
+        f"Ottla-Problem: {reason}\r\n\r\nOTTLA-TOO-MANY-CONNECTIONS: {reason}. Use another node.\r\n"
+    ).encode()
 
 
 class Guard:
@@ -42,7 +48,8 @@ class Guard:
 
     A connection that has not sent a whole request head within ``handshake_s`` seconds is closed. A client above
     ``connections_max`` gets an error and is closed, and so does one for whose address ``over_quota_s`` returns that it
-    must wait. ``on_kafka`` is called with the address of a client that speaks Kafka's protocol.
+    must wait, or for which ``files`` has no room. ``on_kafka`` is called with the address of a client that speaks
+    Kafka's protocol.
     """
 
     def __init__(
@@ -53,14 +60,17 @@ class Guard:
         handshake_s: float,
         on_kafka: Callable[[str], None] = lambda host: None,
         over_quota_s: Callable[[str], float] = lambda host: 0.0,
+        files: FileBudget | None = None,
     ) -> None:
         self._server = server
+        self._files = files
+        self._buffer = bytearray(READ_BYTES)
         self._connections_max = connections_max
         self._handshake_s = handshake_s
         self._on_kafka = on_kafka
         self._over_quota_s = over_quota_s
         self._silent: dict[asyncio.BaseProtocol, asyncio.TimerHandle] = {}
-        self._clients: dict[asyncio.BaseProtocol, bool] = {}  # whether they use TLS; may have some that are closed
+        self._clients: set[asyncio.BaseProtocol] = set()  # may have some that are closed
         self._nodes: set[asyncio.BaseProtocol] = set()  # the same
         self._known_max = connections_max
 
@@ -71,22 +81,28 @@ class Guard:
         protocol = self._server()
         loop = asyncio.get_running_loop()
         self._silent[protocol] = loop.call_later(self._handshake_s, self._expire, protocol)
-        return FirstBytes(protocol, self._on_kafka)
+        return FirstBytes(protocol, self._buffer, self._on_kafka)
 
     def _expire(self, protocol: asyncio.BaseProtocol) -> None:
         self._silent.pop(protocol, None)
         _abort(protocol)
 
     def _make_room(self) -> bool:
-        """Return whether there is room for another connection. If necessary, close some that wait.
+        """Return whether there is room for another connection. If necessary, close some that wait."""
+        connections = self._forget_closed()
+        return len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES or self.close_waiting()
+
+    def waiting(self) -> list[asyncio.BaseProtocol]:
+        """Return the connections that belong neither to a client nor to a node, the oldest first."""
+        return [each for each in self._forget_closed() if each not in self._clients and each not in self._nodes]
+
+    def close_waiting(self) -> bool:
+        """Close some connections that wait. Returns False if there are none.
 
         They are the oldest ones of the address that has the most. So a stranger who opens many disturbs no node at
         another address, and a node at the same address has the time for its proof.
         """
-        connections = self._forget_closed()
-        if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
-            return True
-        waiting = {each: _host(each) for each in connections if each not in self._clients and each not in self._nodes}
+        waiting = {each: _host(each) for each in self.waiting()}
         if not waiting:
             return False
         [(crowded, count)] = Counter(waiting.values()).most_common(1)
@@ -98,7 +114,7 @@ class Guard:
     def _forget_closed(self) -> Collection[asyncio.BaseProtocol]:
         """Return the open connections, the oldest first, and keep no others."""
         connections = dict.fromkeys(each for each in self._server.connections if _is_open(each))
-        self._clients = {each: has_tls for each, has_tls in self._clients.items() if each in connections}
+        self._clients = self._clients & connections.keys()
         self._nodes &= connections.keys()
         self._known_max = 2 * (len(self._clients) + len(self._nodes)) + 100
         return connections
@@ -123,20 +139,43 @@ class Guard:
         protocol = request.protocol
         if protocol in self._clients or protocol in self._nodes or request.path.startswith(WITHOUT_A_PLACE):
             return None
-        if self._is_full(has_tls=request.secure):
+        if len(self._clients) >= self._connections_max:
             self._forget_closed()
-            if self._is_full(has_tls=request.secure):
-                return _full()
+            if len(self._clients) >= self._connections_max:
+                return _full(_REASON)
+        if self._files is not None and _descriptor(request) >= self._files.clients_end + OPERATOR_FILES:
+            self._files.note_refusal("connection")
+            return _full(self._files.reason)
         if wait_s := self._over_quota_s(request.remote or ""):
             return _over_quota(wait_s)
-        self._clients[protocol] = request.secure
+        self._clients.add(protocol)
         self._limit_known()
         return None
 
-    def _is_full(self, *, has_tls: bool) -> bool:
-        most = tls_connections_max(self._connections_max) if has_tls else self._connections_max
-        with_tls = most < self._connections_max and sum(self._clients.values()) >= most
-        return with_tls or len(self._clients) >= self._connections_max
+
+class GuardedPortLimits(ClientPortLimits):
+    """Applies the budgets to an HTTP port, which must accept other nodes even if clients have all their files."""
+
+    def __init__(self, budgets: Budgets, guard: Callable[[], Guard | None]) -> None:
+        super().__init__(budgets)
+        self._files = budgets.files
+        self._guard = guard
+        self.refusal = _refusal(budgets.files.reason)
+
+    def is_short_of_files(self, descriptor: int, opening: int) -> bool:
+        """See PortLimits."""
+        if descriptor < self._files.clients_end + OPERATOR_FILES or (guard := self._guard()) is None:
+            return False
+        return descriptor >= self._files.limit - LAST_FILES or opening + len(guard.waiting()) >= WAITING_WITHOUT_FILES
+
+    def close_unused(self) -> bool:
+        """See PortLimits."""
+        return (guard := self._guard()) is not None and guard.close_waiting()
+
+
+def _descriptor(request: web.Request) -> int:
+    sock = request.get_extra_info("socket")
+    return -1 if sock is None else int(sock.fileno())
 
 
 def _is_open(protocol: asyncio.BaseProtocol) -> bool:
@@ -160,15 +199,15 @@ class _TurnedAway(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         refused = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
-        refused.write(_FULL)
+        refused.write(_refusal(_REASON))
         if refused.can_write_eof():
             refused.write_eof()  # closing at once would reset the connection, and the client could lose the error
         asyncio.get_running_loop().call_later(TURNED_AWAY_S, refused.abort)
 
 
-def _full() -> web.Response:
-    response = problem(503, "OTTLA-TOO-MANY-CONNECTIONS", _REASON, hint="Use another node.", retriable=True)
-    response.headers["Ottla-Problem"] = _REASON  # for the SDK, which reads no body
+def _full(reason: str) -> web.Response:
+    response = problem(503, "OTTLA-TOO-MANY-CONNECTIONS", reason, hint="Use another node.", retriable=True)
+    response.headers["Ottla-Problem"] = reason  # for the SDK, which reads no body
     response.force_close()
     return response
 

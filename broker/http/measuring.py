@@ -34,7 +34,7 @@ def count_errors(codes: Iterable[str]) -> None:
 
 
 def measuring(metrics: RequestMetrics) -> Middleware:
-    """Return the outermost middleware. The label ``api`` is the method and the route, or ``none`` without a route."""
+    """Return the middleware. The label ``api`` is the method and the route, or ``none`` without a route."""
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -24,8 +24,9 @@ from ottla.protocol.text_files import read_text
 
 from .groups import takes_no_parameters
 from .measuring import count_errors
+from .memory import parse_body, read_body
 from .problem import problem
-from .record_json import RECORDS_MAX, RecordBody, outgoing, show_record
+from .record_json import RECORDS_MAX, Outgoing, RecordBody, outgoing, show_record
 from .write_records import position, refuse_other_types
 
 LEASES_MAX = 1_000
@@ -95,11 +96,7 @@ class QueuesDoor:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            found = list(islice(documents(read_text(await request.read())), RECORDS_MAX + 1))
-            if not 0 < len(found) <= RECORDS_MAX:
-                raise ValueError("it is empty" if not found else f"it has more than {RECORDS_MAX} jobs")
-            jobs = [_read(document.text, JobBody, f"line {document.line}: ") for document in found]
-            records = [outgoing(job, "") for job in jobs]
+            jobs, records = await parse_body(request, _read_jobs)
         except ValueError as error:
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is not a job: {error}", hint=HINT)
         producer, topic = await self._producer(), request.match_info["topic"]
@@ -122,7 +119,7 @@ class QueuesDoor:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            body = _read(await request.read() or b"{}", LeaseBody)
+            body = _read(await read_body(request) or b"{}", LeaseBody)
         except ValueError as error:
             hint = 'Send {"limit": 10, "wait_s": 20}.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
@@ -139,7 +136,7 @@ class QueuesDoor:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            words = _words(_read(await request.read(), SettleBody))
+            words = _words(_read(await read_body(request), SettleBody))
         except ValueError as error:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
@@ -154,6 +151,15 @@ class QueuesDoor:
         client = await self._client()
         found = await client.admin.describe_queue(request.match_info["topic"], request.match_info["group"])
         return _json(queue_document(found, int(time.time() * 1000)))
+
+
+def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:
+    """Return the jobs in a body, and their records. Raises ValueError."""
+    found = list(islice(documents(read_text(body)), RECORDS_MAX + 1))
+    if not 0 < len(found) <= RECORDS_MAX:
+        raise ValueError("it is empty" if not found else f"it has more than {RECORDS_MAX} jobs")
+    jobs = [_read(document.text, JobBody, f"line {document.line}: ") for document in found]
+    return jobs, [outgoing(job, "") for job in jobs]
 
 
 def _read(text: bytes | str, kind: Any, place: str = "") -> Any:

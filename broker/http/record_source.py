@@ -9,12 +9,18 @@ from ottla.client.consumer import Consumer
 from ottla.client.schemas.readable import Readable
 from ottla.protocol.records import EARLIEST, LATEST
 
+from .memory import DecodedBatches
 from .read_options import Last, Moment, ReadOptions
 
 
 @asynccontextmanager
 async def open_consumer(
-    client: Client, topic: str, options: ReadOptions, resumed: Mapping[int, int] | None = None, **reading: Any
+    client: Client,
+    topic: str,
+    options: ReadOptions,
+    memory: DecodedBatches,
+    resumed: Mapping[int, int] | None = None,
+    **reading: Any,
 ) -> AsyncIterator[Consumer]:
     """Open a consumer at the position in ``options``, or after the records that a reconnecting reader has seen.
 
@@ -28,6 +34,7 @@ async def open_consumer(
     codecs = {} if options.kind == "BINARY" else {"key": Readable(), "value": Readable()}
     reading = {"isolation": options.isolation, "skip_unreadable": options.skip_unreadable, **codecs, **reading}
     async with client.consumer(topic, start=first, partitions=partitions, **reading) as consumer:
+        consumer.limit_memory(memory)
         if isinstance(start, Moment):
             await consumer.seek_to_time(start.timestamp_ms)
         elif isinstance(start, Last):

@@ -4,9 +4,13 @@ from aiohttp import web
 
 from ottla.client.client import Client
 
+from .memory import DecodedBatches, request_memory
 from .problem import problem
 from .read_options import OFFSET_MAX, PARTITION_MAX, ReadOptions, whole
 from .record_source import open_consumer
+
+BATCH_BYTES = 2 << 20
+"""Memory for the batch with the record and for the next one, at the default limit of their size."""
 
 
 async def send_value(client: Client, request: web.Request, isolation: str) -> web.StreamResponse:
@@ -19,10 +23,12 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
         return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md.")
     topic, found = named["topic"], None
     options = ReadOptions(start=offset, partition=partition, isolation=isolation)
-    async with open_consumer(client, topic, options, fetch_bytes=1) as consumer:
-        async for record in consumer.read_to_end():
-            found = record
-            break
+    await request_memory().reserve(BATCH_BYTES)
+    with DecodedBatches() as batches:
+        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as consumer:
+            async for record in consumer.read_to_end():
+                found = record
+                break
     if found is None or found.offset != offset:
         return problem(404, "OTTLA-NO-SUCH-RECORD", f"{topic}-{partition} has no record at {offset}")
     headers = {

@@ -15,8 +15,10 @@ from ottla.client.producer import Producer
 from ottla.client.records import ConsumerRecord
 from ottla.log.environment.clock import Clock
 
+from ..concurrency.memory_budget import Reservation
 from .event_ids import BadEventId, positions_of
 from .events import READ_AHEAD, SSE, EventStream
+from .memory import DecodedBatches, request_memory
 from .problem import problem
 from .read_options import ISOLATIONS, Last, ReadOptions, read_options
 from .record_json import show_record
@@ -28,6 +30,11 @@ from .write_records import RecordWriter
 LAST_EVENT_ID = "Last-Event-ID"
 READ_LIMIT_DEFAULT = 100
 READ_BYTES_MAX = 8 << 20
+SMALL_READ_BYTES = 1 << 20
+"""A read reserves memory for so many bytes of records, and for READ_BYTES_MAX only when it finds more."""
+READ_AHEAD_BYTES = 1 << 20
+LARGE_READ_BYTES = READ_AHEAD_BYTES + READ_BYTES_MAX * 3 // 2
+RECORD_OBJECT_BYTES = 300
 SSE_STREAMS_MAX = 200
 LAST_FLUSH_S = 1.0
 """Time limit of a stopping node for records that no request waits for, such as lines of the audit log."""
@@ -89,16 +96,13 @@ class RecordsDoor:
         client = await self._get_client()
         if SSE in request.headers.get("accept", ""):
             return await self._stream(request, client, topic, options)
-        records: list[ConsumerRecord] = []
-        size = 0
-        limit = options.limit or (options.start.records if isinstance(options.start, Last) else READ_LIMIT_DEFAULT)
-        async with open_consumer(client, topic, options) as consumer:
-            async for record in consumer.read_to_end():
-                record = shorten(record, options.cut)
-                records.append(record)
-                size += len(record.value or b"") + len(record.key or b"")
-                if len(records) >= limit or size >= READ_BYTES_MAX:
-                    break
+        memory = request_memory()
+        await memory.reserve(READ_AHEAD_BYTES + SMALL_READ_BYTES)
+        records = await _read_page(client, topic, options, memory.handler)
+        if records is None:
+            await memory.reserve(LARGE_READ_BYTES)
+            records = await _read_page(client, topic, options, None)
+        assert records is not None
         shown = in_time_order(records) if isinstance(options.start, Last) else records
         document = [show_record(record, options.kind) for record in shown]
         return web.Response(body=msgspec.json.encode(document), content_type="application/json")
@@ -115,13 +119,16 @@ class RecordsDoor:
             return problem(
                 503, "OTTLA-TOO-MANY-STREAMS", "this node has reached its limit of event streams; use another node"
             )
+        if (memory := request_memory()).budget.full:
+            raise memory.refusal()
         self._sse += 1
+        batches = DecodedBatches(is_streamed=True)
         try:
             known = await client.cluster.current_topic(topic)
             assert known.topic_id is not None
             one = options.partition
             resumed = {} if not seen else positions_of(seen, known.topic_id, one, len(known.partitions))
-            async with open_consumer(client, topic, options, resumed, **READ_AHEAD) as consumer:
+            async with open_consumer(client, topic, options, batches, resumed, **READ_AHEAD) as consumer:
                 gaps = await begin_at(consumer, topic, resumed) if resumed else []
                 stream = EventStream(
                     request,
@@ -136,4 +143,28 @@ class RecordsDoor:
             hint = f"Connect without {LAST_EVENT_ID}, or with one that this stream has sent."
             return problem(400, "OTTLA-INVALID-EVENT-ID", str(error), hint=hint)
         finally:
+            batches.release()
             self._sse -= 1
+
+
+async def _read_page(
+    client: Client, topic: str, options: ReadOptions, small: Reservation | None
+) -> list[ConsumerRecord] | None:
+    """Return the records for one response. Returns None if they need more than ``small``, and that cannot grow now."""
+    records: list[ConsumerRecord] = []
+    size = 0
+    limit = options.limit or (options.start.records if isinstance(options.start, Last) else READ_LIMIT_DEFAULT)
+    with DecodedBatches() as batches:
+        async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as consumer:
+            async for record in consumer.read_to_end():
+                record = shorten(record, options.cut)
+                records.append(record)
+                size += len(record.value or b"") + len(record.key or b"")
+                size += sum(len(name) + len(value or b"") for name, value in record.headers)
+                if small is not None and size + RECORD_OBJECT_BYTES * len(records) > SMALL_READ_BYTES:
+                    if not small.try_resize(LARGE_READ_BYTES):
+                        return None
+                    small = None
+                if len(records) >= limit or size >= READ_BYTES_MAX:
+                    break
+    return records

@@ -12,6 +12,7 @@ from ottla.protocol.records import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 from .logins.entrance import current_caller
+from .memory import read_body
 
 TIMEOUT_S = 10.0
 CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
@@ -47,7 +48,8 @@ class SchemasDoor:
         path = request.raw_path.partition("?")[0]  # the names of subjects may have a slash, which is encoded
         parts = tuple(unquote(part) for part in path.split("/") if part)
         pairs = zip(request.query.getall("key", []), request.query.getall("value", []), strict=False)
-        asked = SchemasRequest(request.method, parts, dict(request.query), await request.read(), properties=dict(pairs))
+        body = await read_body(request)
+        asked = SchemasRequest(request.method, parts, dict(request.query), body, properties=dict(pairs))
         known = self._known(asked) if current_caller().mode == "open" else None
         if known is not None:
             return _response(known.status, known.body)

@@ -85,7 +85,7 @@ class SdkDoors:
     """The HTTP handlers for records, groups and transactions.
 
     ``transaction_s_max`` is the longest timeout that a transaction may have. ``dial`` returns how a client connects
-    that sends requests for somebody.
+    that sends requests for somebody. ``users_max`` lowers USERS_MAX.
     """
 
     def __init__(
@@ -95,7 +95,9 @@ class SdkDoors:
         run_blocking: Callable[[Callable[[], None]], Awaitable[None]],
         transaction_s_max: float,
         dial: Callable[[Who], Dial],
+        users_max: int = USERS_MAX,
     ) -> None:
+        self._users_max = users_max
         self._own = own
         self._transaction_s_max = transaction_s_max
         self._clock = clock
@@ -175,7 +177,7 @@ class SdkDoors:
 
     async def _make_room(self) -> None:
         """Close the client of the user who has sent nothing for the longest time, if there are too many."""
-        if len(self._open) < USERS_MAX:
+        if len(self._open) < min(self._users_max, USERS_MAX):
             return
         for who, handlers in self._open.items():
             if not handlers.uses and who != NODE:

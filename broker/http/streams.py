@@ -10,7 +10,7 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import structlog
 
@@ -20,7 +20,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
 from ottla.protocol.records import ACKS_NONE, ErrorResponse, FetchRequest, ProduceRequest, ProduceResponse
 from ottla.wire.frames import CloseCode, Payload
-from ottla.wire.passing_on import Part
+from ottla.wire.passing_on import Part, copied_bytes
 from ottla.wire.stream import Stream, StreamEnded
 from ottla.wire.traffic import sent_bytes
 
@@ -29,6 +29,7 @@ from ..api.dispatch import Answer, Api
 from ..api.produce_wait import BegunProduce
 from ..api.record_sampling import BatchSource
 from ..api.security.checks import Checks
+from ..concurrency.memory_budget import ArrivingMessage, MemoryBudget
 from ..concurrency.watchdog import Watchdog
 from ..config import Settings
 from ..observability.request_contents import errors_in
@@ -36,12 +37,17 @@ from ..observability.request_metrics import Timing
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.audit import acting
 from ..security.http_logins import BY_HTTP
-from .inflight import InflightBudget as InflightBudget, StreamBudget
+from .stream_budget import StreamBudget
 
 log = structlog.get_logger(__name__)
 
 AWAITED_MAX = 20_000
 """Limit of the new partitions that one stream waits for in its life."""
+
+WRITE_BUFFER_BYTES = 16 << 10
+"""Unsent bytes up to this size are not counted."""
+UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
+"""The task of each further waiting request counts with this size."""
 
 STREAM_PATH = "/v1/stream"
 UNREAD_S_MAX = 2.0
@@ -75,14 +81,17 @@ def _tell_completed(
 
 
 class DataStream:
-    """Serves the stream of one SDK client."""
+    """Serves the stream of one SDK client.
+
+    The stream of a node never waits for the memory budget. It serves HTTP requests, which hold a part of a budget.
+    """
 
     def __init__(
         self,
         stream: Stream,
         api: Api,
         settings: Settings,
-        total: InflightBudget,
+        total: MemoryBudget,
         disk: DiskRoom,
         checks: Checks | None = None,
     ) -> None:
@@ -101,6 +110,10 @@ class DataStream:
         self._late: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
         self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
         self._total = total
+        self._is_node = is_node
+        self._transport = cast(asyncio.Transport, stream.transport)
+        if not is_node:
+            stream.limit_memory(ArrivingMessage(total, self._transport, stream.memory_granted), WRITE_BUFFER_BYTES)
         self._disk = disk
         self._send_s = settings.stream_send_timeout_ms / 1000
         self._sending = 0
@@ -168,7 +181,8 @@ class DataStream:
                 return
             timing = Timing(self._metrics[None], self._caller, received_s)
             self._answer_later(error.correlation_id, _refusal(str(error)), timing, len(message))
-        if self._own.full or self._total.full or self._pause_s or not self._disk.has_room or self._postponed:
+        is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
+        if is_full or self._pause_s or not self._disk.has_room or self._postponed:
             self._stream.pause()
             self._waiting = asyncio.create_task(self._go_on())
 
@@ -183,7 +197,10 @@ class DataStream:
             pause_s, self._pause_s = self._pause_s, 0.0
             await asyncio.sleep(pause_s)
             await self._own.wait()
-            await self._total.wait()
+            with contextlib.suppress(StreamEnded):
+                await self._stream.drain()
+            if not self._is_node:
+                await self._total.wait()
             with contextlib.suppress(LogError):  # each produce request reports a failed disk
                 await self._disk.wait_for_room()
         except Exception:  # a bug; the client would wait for ever on a stream that is not read
@@ -285,10 +302,11 @@ class DataStream:
         if errors := errors_in(response):
             timing.count_errors(errors)
         _, correlation_id, size, total = self._producing.pop(number)
-        if self._is_sent((encode_frame(correlation_id, response),)) and not self._stream.writable:
-            draining = asyncio.create_task(self._drain())
+        if self._is_sent((frame := encode_frame(correlation_id, response),)) and not self._stream.writable:
+            draining = asyncio.create_task(self._drain(len(frame)))
             draining.add_done_callback(lambda _: timing.finish(self._now_s()))
-            self._keep(draining, size, total)  # it counts until the client has read it
+            self._total.give(total)
+            self._keep(draining, size, 0)  # for its stream, it counts until the client has read it
         else:
             timing.finish(self._now_s())
             self._give_back(size, total)
@@ -335,6 +353,8 @@ class DataStream:
     def _answer_later(
         self, correlation_id: int, answer: Awaitable[Answer], timing: Timing, size: int, expected: int = 0
     ) -> None:
+        if len(self._answering) >= UNCOUNTED_TASKS:
+            size += TASK_BYTES
         self._own.take(size + expected)
         self._total.take(size)
         task = asyncio.create_task(self._answer(correlation_id, answer, timing))
@@ -364,12 +384,9 @@ class DataStream:
             response, parts = ErrorResponse(ErrorCode.UNKNOWN_SERVER_ERROR, f"an internal error: {error!r}"), []
         if errors := errors_in(response):
             timing.count_errors(errors)
-        brought = sum(map(len, parts))
-        self._total.take(brought)
         try:
             await self._send(frame_parts(correlation_id, response, parts))
         finally:
-            self._total.give(brought)
             timing.finish(self._now_s())
 
     async def _send(self, frame: Sequence[Part]) -> bool:
@@ -381,7 +398,7 @@ class DataStream:
             return False
         if self._stream.writable:
             return True
-        return await self._drain()
+        return await self._drain(copied_bytes(frame))
 
     def _is_sent(self, frame: Sequence[Part]) -> bool:
         try:
@@ -390,11 +407,15 @@ class DataStream:
             return False
         return True
 
-    async def _drain(self) -> bool:
+    async def _drain(self, size: int) -> bool:
+        """Wait until the client has read a response that has ``size`` bytes in memory."""
         self._sending += 1
         self._watchdog.guard()
         try:
-            await self._stream.drain()
+            with self._total.reservation("responses") as unsent:
+                unsent.hold(size)
+                unsent.depend_on(None if self._is_node else self._transport)
+                await self._stream.drain()
         except StreamEnded:
             return False
         finally:

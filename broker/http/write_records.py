@@ -14,6 +14,7 @@ from ottla.client.producer import Producer, RecordMetadata
 
 from .logins.entrance import current_caller
 from .measuring import count_errors
+from .memory import parse_body
 from .problem import document_for, problem, problem_for, status_for
 from .record_json import Outgoing, read_records
 
@@ -139,7 +140,7 @@ async def _read(request: web.Request) -> list[Outgoing] | web.Response:
         return refused
     hint = 'Send a record, such as {"value":{"data":1}}. See docs/http.md.'
     try:
-        records = read_records(await request.read())
+        records = await parse_body(request, read_records)
     except ValueError as error:
         return problem(400, "OTTLA-INVALID-REQUEST", f"the body is not a record: {error}", hint=hint)
     if not records:

@@ -12,6 +12,7 @@ from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAb
 from ottla.client.producer import RecordMetadata
 
 from .logins.entrance import current_caller
+from .memory import parse_body
 from .problem import document_for, problem, status_for
 from .transaction_json import Placed, read_transaction
 from .write_records import JSON, position, refuse_other_types
@@ -40,7 +41,7 @@ class TransactionWriter:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            records = read_transaction(await request.read())
+            records = await parse_body(request, read_transaction)
         except ValueError as error:
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is not a transaction: {error}", hint=HINT)
         client = await self._client()

@@ -23,6 +23,7 @@ from ottla.wire.spare_buffer import SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
 
 from ..api.produce_wait import BegunProduce
+from ..concurrency.memory_budget import ArrivingMessage, MemoryBudget
 from ..observability.request_metrics import RequestMetrics, Timing
 from ..security.accounts import certified_login
 from .caller import Caller, Hangup, LastAnswer, Parts, Postponed
@@ -55,6 +56,7 @@ class Requests(Protocol):
     """The listener's methods that a connection uses."""
 
     request_metrics: RequestMetrics
+    memory: MemoryBudget
 
     def begin_usual_produce(
         self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
@@ -92,8 +94,8 @@ class Requests(Protocol):
     def given(self, size: int) -> None:
         """Stop counting a request that has been answered."""
 
-    def holds(self, change: int) -> bool:
-        """Count ``change`` more bytes of incomplete requests. Returns False if this exceeds the limit."""
+    def holds(self, change: int) -> None:
+        """Count ``change`` more bytes of incomplete requests."""
 
     def unsent(self, change: int) -> None:
         """Count ``change`` more bytes of responses that clients have not read yet."""
@@ -122,6 +124,7 @@ class Connection(asyncio.BufferedProtocol):
     """One client's connection. The listener closes it at ``deadline_s``, which every request moves."""
 
     _writer: ResponseWriter  # once the connection is made
+    _arriving: ArrivingMessage  # the same
 
     def __init__(
         self, door: Requests, limits: Limits, shared: bytearray, listener: str = KAFKA, spare: SpareBuffer | None = None
@@ -154,7 +157,9 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection with the listener."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
-        self._writer = ResponseWriter(self._transport, self._limits.frame_timeout_s, self._door.unsent, self._stuck)
+        door, timeout_s = self._door, self._limits.frame_timeout_s
+        self._writer = ResponseWriter(self._transport, door.memory, timeout_s, door.unsent, self._stuck, self._drained)
+        self._arriving = self._reader.memory = ArrivingMessage(door.memory, self._transport, self._memory_granted)
         hosts = _host(transport, "peername"), _host(transport, "sockname")
         self.caller = Caller(*hosts, self.caller.listener, has_tls=has_tls(transport))
         self.caller.certified = certified_login(certified_user(transport))
@@ -168,8 +173,9 @@ class Connection(asyncio.BufferedProtocol):
             self._keep_unacknowledged()
         self._closing = True
         self._door.closed(self)
-        self._hold(0)
+        self._drop_incomplete()
         self._writer.close()
+        self._arriving.close()
         self._finish_unsent()
         self._unmute()
         for task in (self._serving, self._holding):
@@ -212,8 +218,8 @@ class Connection(asyncio.BufferedProtocol):
         was_between = self._reader.between_requests
         try:
             frames = self._reader.received(nbytes)
-            if self._reader.held_bytes != self._held and not self._hold(self._reader.held_bytes):
-                raise Malformed("the incomplete requests of all connections are too large")
+            if self._reader.held_bytes != self._held:
+                self._hold(self._reader.held_bytes)
             received_s = 0.0
             for frame in frames:
                 now_s = self._now_s()
@@ -226,6 +232,14 @@ class Connection(asyncio.BufferedProtocol):
             self._fail()
             return
         self._set_deadline(bool(frames), was_between)
+        if self._arriving.is_waiting:
+            self._pause_or_resume()
+
+    def _memory_granted(self) -> None:
+        """Read the request that had to wait for memory. Its time limit begins now."""
+        if not self._reader.between_requests:
+            self.deadline_s = self._loop.time() + self._limits.frame_timeout_s
+        self._pause_or_resume()
 
     def _set_deadline(self, came: bool, was_between: bool) -> None:
         """Set the time limit. A request that has begun must be complete in time, even if bytes of it keep arriving."""
@@ -246,6 +260,8 @@ class Connection(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         """Continue to send responses."""
         self._writer.resume()
+
+    def _drained(self) -> None:
         self._finish_unsent()
         self._note_activity()
         self._loop.call_soon(self._go_on)  # not now, because the transport is still writing
@@ -260,12 +276,16 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def busy(self) -> bool:
-        """True while a request has no response yet, or while the client still reads a large response."""
-        return bool(self._queue or self._writer.unread_bytes)
+        """True while a request waits for memory or its response, or while the client still reads a large response."""
+        return bool(self._queue or self._writer.unread_bytes or self._arriving.is_waiting)
 
-    def _hold(self, size: int) -> bool:
+    def _hold(self, size: int) -> None:
         change, self._held = size - self._held, size
-        return self._door.holds(change)
+        self._door.holds(change)
+
+    def _drop_incomplete(self) -> None:
+        self._reader.drop()
+        self._hold(0)
 
     def _limit_requests(self) -> None:
         """Set the limits for the size of the next request: they are narrow until the client has logged in."""
@@ -341,7 +361,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._paused:
             self._pause_or_resume()
         if not queue:
-            if self._finishing:
+            if self._finishing and not writer.unread_bytes:
                 self._say_goodbye()
         elif queue[0].usual is None and not writer.unread_bytes:
             self._serving = self._loop.create_task(self._serve())
@@ -482,7 +502,8 @@ class Connection(asyncio.BufferedProtocol):
         if self.caller.pause_ms:
             self._mute()
         full = len(self._queue) >= self._limits.requests or self._queued_bytes >= self._limits.request_bytes
-        wanted = (full or self._holding is not None or self._muted is not None) and not self._finishing
+        waits = self._holding is not None or self._muted is not None or self._arriving.is_waiting
+        wanted = (full or waits) and not self._finishing
         if wanted == self._paused or self._transport is None or self._closing:
             return
         self._paused = wanted
@@ -506,7 +527,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._finishing or self._closing:
             return
         self._finishing = True
-        self._hold(0)
+        self._drop_incomplete()
         self._pause_or_resume()
         self._go_on()
 

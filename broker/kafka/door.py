@@ -22,15 +22,14 @@ from ottla.wire.spare_buffer import SpareBuffer
 
 from ..api.fetch import LongPolls
 from ..api.produce_wait import BegunProduce
+from ..concurrency.budgets import Budgets, ClientPortLimits
 from ..config import Settings
-from ..http.streams import InflightBudget
 from ..observability.connected_clients import OpenConnection
 from ..observability.metrics import Metrics
 from ..observability.request_metrics import waiting_as
 from ..observability.tls_failures import port_of
 from ..security.access import is_private
 from ..security.audit import acting
-from ..tls.room import tls_connections_max
 from .api_versions import answer_api_versions
 from .caller import Caller, Parts
 from .codec.fetch import fetch
@@ -77,14 +76,14 @@ class KafkaDoor:
     They open early, so that a port in use is noticed at once. Clients are served after ``serve``.
     """
 
-    def __init__(self, settings: Settings, metrics: Metrics, inflight: InflightBudget) -> None:
+    def __init__(self, settings: Settings, metrics: Metrics, budgets: Budgets) -> None:
         self._limits = limits_of(settings)
         self._connections_max = settings.connections_max
         self._small_bytes_max = settings.kafka_request_bytes_max
-        self._partial_bytes_max = settings.inflight_bytes_max
         self._metrics = metrics
         self.request_metrics = metrics.by_request
-        self._inflight = inflight
+        self.memory = budgets.memory
+        self._port_limits = ClientPortLimits(budgets)
         self._connections: dict[Connection, None] = {}
         self._is_connected = asyncio.Event()  # the sweep waits for it while there is no connection
         self._polls = LongPolls()
@@ -92,7 +91,6 @@ class KafkaDoor:
         self._last_closed: asyncio.Future[None] | None = None  # resolved when the last connection closes
         self._partial_bytes = 0
         self._unsent_bytes = 0
-        self._unsent_bytes_max = settings.inflight_bytes_max
         self._settings = settings
         self._ports: list[Port] = []
         self._sweeping: asyncio.Task[None] | None = None
@@ -113,7 +111,7 @@ class KafkaDoor:
         Clients of this port get the addresses that the nodes have registered under the name ``listener``.
         It must listen at once: two processes that only bind a port do not notice each other.
         """
-        opened = port_of(self._settings, partial(self._connection, listener))
+        opened = port_of(self._settings, partial(self._connection, listener), self._port_limits)
         number = await opened.open(host, port)
         self._ports.append(opened)
         return number
@@ -247,7 +245,7 @@ class KafkaDoor:
             return False  # the node is not ready yet, or is stopping
         if self._logins is not None and self._logins.refuses(connection.caller):
             return False
-        if len(self._connections) >= self._connections_max or (connection.caller.has_tls and self._is_full_of_tls()):
+        if len(self._connections) >= self._connections_max:
             self._refused += 1
             return False
         connection.caller.access = None if self._logins is None else self._logins.access
@@ -260,10 +258,6 @@ class KafkaDoor:
         self._is_connected.set()
         return True
 
-    def _is_full_of_tls(self) -> bool:
-        most = tls_connections_max(self._connections_max)
-        return most < self._connections_max and sum(each.caller.has_tls for each in self._connections) >= most
-
     def closed(self, connection: Connection) -> None:
         """Remove a closed connection."""
         self._connections.pop(connection, None)
@@ -272,10 +266,9 @@ class KafkaDoor:
         if self._last_closed is not None and not self._connections and not self._last_closed.done():
             self._last_closed.set_result(None)
 
-    def holds(self, change: int) -> bool:
-        """Count bytes of incomplete requests. Returns False if they exceed the limit."""
+    def holds(self, change: int) -> None:
+        """Count bytes of incomplete requests."""
         self._partial_bytes += change
-        return change <= 0 or self._partial_bytes <= self._partial_bytes_max
 
     def unsent(self, change: int) -> None:
         """Count bytes of responses that clients have not read yet."""
@@ -283,20 +276,20 @@ class KafkaDoor:
 
     def taken(self, size: int) -> bool:
         """Count a request. Returns whether there is room for another one."""
-        self._inflight.take(size)
+        self.memory.take(size)
         assert self._served is not None
-        return not self._inflight.full and self._served.has_room()
+        return not self.memory.full and self._served.has_room()
 
     async def room(self) -> None:
         """Wait until there is room for another request."""
         assert self._served is not None
-        await self._inflight.wait()
+        await self.memory.wait()
         with contextlib.suppress(LogError):  # each produce request reports a failed disk
             await self._served.wait_for_room()
 
     def given(self, size: int) -> None:
         """Stop counting a request that has been answered."""
-        self._inflight.give(size)
+        self.memory.give(size)
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -310,7 +303,9 @@ class KafkaDoor:
     def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
         """Return the response to a usual fetch that need not wait. Returns None for other requests."""
         view = self._view_for_short_path(caller, header) if len(frame) <= self._small_bytes_max else None
-        return None if view is None else answer_usual_fetch(view, caller, header, frame, self._room_for_records())
+        return (
+            None if view is None else answer_usual_fetch(view, caller, header, frame, self.memory.response_bytes_max())
+        )
 
     def _view_for_short_path(self, caller: Caller, header: Header) -> BrokerView | None:
         """Return None if the request needs the general path, because of quotas or a missing login. Raises Hangup."""
@@ -324,10 +319,6 @@ class KafkaDoor:
                 return None  # the general path records the missing login
             self._check(caller, header.key)
         return view
-
-    def _room_for_records(self) -> int:
-        """Return the byte limit of a fetch response. Unread responses of all clients lower it, down to one batch."""
-        return max(1, self._unsent_bytes_max - self._unsent_bytes)
 
     def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts | None] | None:
         """Append the batches of a produce request at once. Returns None if the client wants no response."""
@@ -363,8 +354,7 @@ class KafkaDoor:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
             if header.key is _FETCH:
-                room = self._room_for_records()
-                return await fetch(self._served.view, caller, header, frame, room, self._run_aside, self._polls)
+                return await fetch(self._served.view, caller, header, frame, self._run_aside, self._polls)
             acting.set(caller)
             if header.key is ApiKey.METADATA:
                 body = await self._metadata.answer(caller, header.version, frame, header.body_at, self._run_aside)

@@ -11,8 +11,8 @@ from ottla.log.environment.clock import Clock
 from ottla.protocol.errors import OttlaError
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
 
+from ..concurrency.budgets import Budgets
 from ..config import Settings, is_loopback, option_of
-from ..http.streams import InflightBudget
 from ..observability.metrics import Metrics
 from ..security.issuer.tokens import IssuedTokens
 
@@ -72,14 +72,14 @@ class KafkaListener:
         parts.api.clients.ports.append(self.door.connections)
 
 
-async def open_kafka(settings: Settings, metrics: Metrics, inflight: InflightBudget) -> KafkaListener | None:
+async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> KafkaListener | None:
     """Open the Kafka ports. Returns None if the Kafka listener is off. Raises KafkaPortTaken."""
     address = settings.kafka_address
     if address is None:
         return None
     from .door import KafkaDoor  # not needed if the Kafka listener is off
 
-    door = KafkaDoor(settings, metrics, inflight)
+    door = KafkaDoor(settings, metrics, budgets)
     port = await _bind(door, address, KAFKA, "kafka")
     host, told = settings.advertised_kafka(port)
     if host and is_loopback(host) and not is_loopback(address[0]):

@@ -37,6 +37,7 @@ from ..api.partitions import PartitionsApi
 from ..api.producer_ids import ProducerIds
 from ..api.queues.new_queues import NewQueues
 from ..api.quorum_door import QuorumDoor
+from ..api.replica_limit import check_replica_limit
 from ..api.security.api import SecurityApi
 from ..api.security.changes import changes_of
 from ..api.topics import TopicsApi
@@ -132,7 +133,9 @@ class Parts(QuorumParts):
         self.internal = self._make_internal(local, secret, metrics)
         own = Own(self.node_id, formed.cluster_id, settings.advertised_address(port))
         transaction_s_max = settings.transaction_max_timeout_ms / 1000
-        self.sdk_doors = SdkDoors(own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer)
+        self.sdk_doors = SdkDoors(
+            own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer, doors.budgets.files.users_max
+        )
         self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_doors)
         metrics.registry.register(self.group_metrics)
         self.kafka_metrics = KafkaMetrics(
@@ -276,6 +279,7 @@ class Parts(QuorumParts):
             chance=self._doors.chance,
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
+            check_limit=partial(check_replica_limit, self.manager, self._doors.budgets.files),
         )
         self.audit = self._make_audit(topics)
         metrics.add_gauges(self.audit)
@@ -313,6 +317,7 @@ class Parts(QuorumParts):
             configs=ConfigsApi(manager=self.manager, door=door, settings=settings),
             producer_ids=producer_ids,
             describe=describe,
+            memory=self._doors.budgets.memory,
             metrics=metrics,
             settings=settings,
         )

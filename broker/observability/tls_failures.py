@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import structlog
 
-from ottla.wire.port import Port
+from ottla.wire.port import Port, PortLimits
 
 from ..config import Settings
 
@@ -32,11 +32,12 @@ class TlsFailures:
         log.warning("tls.handshake.failed", host=host, reason=reason, hint=hint)
 
 
-def port_of(settings: Settings, protocol: Callable[[], asyncio.BaseProtocol]) -> Port:
+def port_of(settings: Settings, protocol: Callable[[], asyncio.BaseProtocol], limits: PortLimits) -> Port:
     """Return a port with the limits that the settings define."""
     return Port(
         protocol,
         first_s=settings.handshake_timeout_ms / 1000,
         waiting_max=settings.connections_max,
         on_failed=TlsFailures().note,
+        limits=limits,
     )

@@ -31,7 +31,7 @@ from ottla.log.model import (
     TopicPartition,
     new_tuple,
 )
-from ottla.log.partition.data_directory import NO_SPACE
+from ottla.log.partition.data_directory import NO_FILES, NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
@@ -68,7 +68,7 @@ LEADERSHIPS_LOGGED = 100
 ROLES_AT_ONCE = 500
 """Most partitions whose changes are applied in one turn of the event loop."""
 RETRY_S = 1.0
-"""Pause between attempts to open a log while the disk is full."""
+"""Pause between attempts to open a log while the disk is full, or the limit of open files is reached."""
 
 
 class Fetchers(Protocol):
@@ -149,6 +149,11 @@ class ReplicaManager:
     def led(self) -> list[Replica]:
         """The replicas that this broker leads."""
         return [replica for replica in self.replicas.values() if replica.leader is not None]
+
+    @property
+    def assigned_replicas(self) -> int:
+        """The number of this broker's replicas, including those whose logs are not open."""
+        return len(self.replicas) + len(self._opening) + len(self.offline)
 
     def high_watermark_of(self, partition_log: PartitionLog) -> Offset | None:
         """Return the high watermark of the replica that has this log. None: the log has no replica (any more)."""
@@ -415,9 +420,13 @@ class ReplicaManager:
             opened = await self._opener.open(lambda: self.logs.get_or_create(name, topic.topic_id, config))
         except (LogError, OSError) as error:
             self._opening.pop(key, None)
-            self.offline[key] = _as_ours(error)
-            log.error("partition.offline", partition=str(name), problem=str(error))
-            if isinstance(error, StorageFull) or (isinstance(error, OSError) and error.errno in NO_SPACE):
+            before, self.offline[key] = (
+                self.offline.get(key),
+                _as_ours(error, is_registered=self._broker_epoch is not None),
+            )
+            if not isinstance(before, StorageFull) or not isinstance(self.offline[key], StorageFull):
+                log.error("partition.offline", partition=str(name), problem=str(error))
+            if isinstance(self.offline[key], StorageFull):
                 asyncio.get_running_loop().call_later(RETRY_S, self._open_again, key, topic)
             return
         self._opening.pop(key, None)
@@ -527,7 +536,14 @@ class ReplicaManager:
                 self.fail(replica, error)
 
 
-def _as_ours(error: LogError | OSError) -> LogError:
+def _as_ours(error: LogError | OSError, *, is_registered: bool) -> LogError:
+    """Return why a log cannot be opened. With StorageFull it is tried again.
+
+    A log that gets no file at the start stays offline until the next one. The registration would otherwise report it as
+    damaged, since nobody has checked it.
+    """
     if isinstance(error, LogError):
         return error
-    return StorageFull(f"{error}; {StorageFull.ADVICE}") if error.errno in NO_SPACE else StorageFailed(str(error))
+    if error.errno in NO_SPACE:
+        return StorageFull(f"{error}; {StorageFull.ADVICE}")
+    return StorageFull(str(error)) if error.errno in NO_FILES and is_registered else StorageFailed(str(error))

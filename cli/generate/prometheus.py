@@ -68,6 +68,11 @@ groups:
       - alert: OttlaOpenFiles
         expr: process_open_fds{job="ottla"} / process_max_fds{job="ottla"} > 0.8
         for: 5m
+      - alert: OttlaFilesRefused
+        expr: increase(ottla_file_refusals_total[10m]) > 0
+      - alert: OttlaMemoryLimit
+        expr: ottla_inflight_waiting > 0
+        for: 10m
       - alert: OttlaSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(ottla_request_seconds_bucket{api="produce"}[5m]))) > 1
         for: 10m

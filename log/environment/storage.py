@@ -11,7 +11,7 @@ import fcntl
 import os
 import shutil
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
@@ -82,6 +82,10 @@ class Storage(Protocol):
         """
         ...
 
+    def admit_segments(self, count: int, *, is_new_log: bool = False) -> None:
+        """Raise OSError (EMFILE) unless ``count`` more files may stay open, one for each segment."""
+        ...
+
     def read_bytes(self, path: Path) -> bytes:
         """Return the content of a small file."""
         ...
@@ -147,6 +151,7 @@ class SystemFile:
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
+        self.on_closing: Callable[[int], None] = lambda descriptor: None
         self.cuts = 0  # of bytes that a piece may have
         self.has_failed = False
         self._lent_to = 0  # the end of the last piece
@@ -244,6 +249,7 @@ class SystemFile:
 
     def _release(self) -> None:
         if self._closed and not self._users and self.descriptor >= 0:
+            self.on_closing(self.descriptor)
             os.close(self.descriptor)
             self.descriptor = -1
 
@@ -267,12 +273,28 @@ def _write_groups(parts: Sequence[Buffer]) -> Iterator[list[memoryview]]:
 
 
 class SystemStorage:
-    """Files of the operating system."""
+    """Files of the operating system. ``admit`` decides ``admit_segments``; by default there is no limit."""
+
+    def __init__(self, admit: Callable[[int, bool], None] = lambda count, is_new_log: None) -> None:
+        self._admit = admit
+        self._descriptors: set[int] = set()
+
+    @property
+    def open_files(self) -> int:
+        """The number of files that were opened here, and are not closed yet."""
+        return len(self._descriptors)
+
+    def admit_segments(self, count: int, *, is_new_log: bool = False) -> None:
+        """See Storage.admit_segments."""
+        self._admit(count, is_new_log)
 
     def open(self, path: Path, *, create: bool = False) -> SystemFile:
         """See Storage.open."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return SystemFile(os.open(path, flags, 0o600))
+        file = SystemFile(os.open(path, flags, 0o600))
+        self._descriptors.add(file.descriptor)
+        file.on_closing = self._descriptors.discard
+        return file
 
     def read_bytes(self, path: Path) -> bytes:
         """See Storage.read_bytes."""

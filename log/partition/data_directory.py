@@ -11,6 +11,7 @@ from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from .producer_state import EXPIRATION_MS
 
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+NO_FILES = (errno.EMFILE, errno.ENFILE)
 ADVICE = "repair the disk, then restart the node"
 RECHECK_BYTES = 4 << 20
 RECHECK_SECONDS = 1.0
@@ -87,8 +88,8 @@ class DataDirectory:
     def guarded(self, fatal: bool = False) -> Iterator[None]:
         """Translate errors of the storage into LogErrors.
 
-        A full disk is StorageFull, and the log accepts appends again once there is space. Any other error marks the
-        directory as failed. ``fatal`` does so for a full disk too, because a step is half done.
+        A full disk or the limit of open files is StorageFull, and the log accepts appends again once there is room. Any
+        other error marks the directory as failed. ``fatal`` does so for these too, because a step is half done.
         """
         try:
             yield
@@ -100,6 +101,8 @@ class DataDirectory:
         if isinstance(error, OSError) and error.errno in NO_SPACE and not fatal:
             self._room = 0
             return StorageFull(f"{self.path}: the disk is full ({error}); {StorageFull.ADVICE}")
+        if isinstance(error, OSError) and error.errno in NO_FILES and not fatal:
+            return StorageFull(f"{self.path}: {error.strerror}")
         return self._failure(error)
 
     def _failure(self, cause: Exception) -> StorageFailed:

@@ -26,6 +26,11 @@ PORTS = range(12_000, 32_000)
 """These are below the ports of outgoing connections, so that a node's port is still free after a restart."""
 
 
+def with_file_limit(hard: int, soft: int | None = None) -> tuple[str, ...]:
+    """Return the command for a node with these limits of open files."""
+    return ("sh", "-c", f'ulimit -Sn {soft or hard}; ulimit -Hn {hard}; exec "$@"', "sh", *NODE_COMMAND)
+
+
 def free_ports(count: int) -> list[int]:
     """Return ports that nobody listens on now."""
     found: list[int] = []

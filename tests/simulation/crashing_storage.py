@@ -426,6 +426,9 @@ class CrashingStorage:
         node = self._find(path)
         return node.modified_ms if isinstance(node, _FileNode) else None
 
+    def admit_segments(self, count: int, *, is_new_log: bool = False) -> None:
+        pass
+
     def boot_id(self) -> str | None:
         return f"boot-{self._boot}"
 

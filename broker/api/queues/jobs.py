@@ -44,7 +44,7 @@ class JobsApi:
         self._manager = manager
         self.queues = queues
 
-    async def answer(self, request: JobRequest) -> tuple[JobResponse, list[bytes]]:
+    async def answer(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
         """Answer a request. Raises Refused if the whole request is refused."""
         if level_to_use(self._manager.image) < LEVEL:
             raise Refused(
@@ -52,7 +52,7 @@ class JobsApi:
             )
         match request:
             case TakeJobsRequest():
-                return await self._take(request)
+                return await self._take(request, bytes_max)
             case SettleJobsRequest():
                 errors = await self.queues.settle(_said(request))
                 return SettleJobsResponse(errors), []
@@ -67,12 +67,12 @@ class JobsApi:
 
     # --- taking ------------------------------------------------------------------------------------------------------
 
-    async def _take(self, request: TakeJobsRequest) -> tuple[TakeJobsResponse, list[bytes]]:
+    async def _take(self, request: TakeJobsRequest, bytes_max: int) -> tuple[TakeJobsResponse, list[bytes]]:
         order = Order(
             tuple(SharePartitionKey(request.group_id, request.topic_id, number) for number in request.partitions),
             request.member_id,
             request.count,
-            min(request.max_bytes, RESPONSE_BYTES_MAX),
+            min(request.max_bytes, bytes_max, RESPONSE_BYTES_MAX),
             request.max_wait_ms / 1000,
             request.wait_id,
         )

@@ -14,6 +14,7 @@ from ottla.wire.upgrade import accept_stream
 
 from ...api.dispatch import Api
 from ...api.security.checks import Checks
+from ...concurrency.memory_budget import MemoryBudget
 from ...config import Settings
 from ...observability.connected_clients import OpenConnection
 from ...observability.metrics import Metrics
@@ -22,7 +23,7 @@ from ...security.access import is_private
 from ...security.caller import SDK, Caller
 from ...security.http_logins import HttpLogins
 from ..internal import InternalStreams
-from ..streams import DataStream, DiskRoom, InflightBudget
+from ..streams import DataStream, DiskRoom
 from .entrance import NOT_LOGGED_IN, current_caller
 
 log = structlog.get_logger(__name__)
@@ -61,7 +62,7 @@ class _Open(NamedTuple):
 class ClientStreams:
     """All open streams of the SDK."""
 
-    def __init__(self, settings: Settings, metrics: Metrics, total: InflightBudget, logins: HttpLogins) -> None:
+    def __init__(self, settings: Settings, metrics: Metrics, total: MemoryBudget, logins: HttpLogins) -> None:
         self._settings = settings
         self._metrics = metrics
         self._total = total

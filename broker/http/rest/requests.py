@@ -5,6 +5,7 @@ from hashlib import blake2b
 import msgspec
 from aiohttp import web
 
+from ..memory import read_body
 from ..problem import problem
 from .door import RestDoor
 from .table import BY_ROUTE, document
@@ -32,7 +33,7 @@ async def answer(door: RestDoor, request: web.Request) -> web.Response:
         if route.body is not None:
             if (request.content_length or 0) > BODY_BYTES_MAX:
                 return problem(413, "OTTLA-INVALID-REQUEST", f"the body has more than {BODY_BYTES_MAX} bytes")
-            given.append(msgspec.json.decode(await request.read(), type=route.body))
+            given.append(msgspec.json.decode(await read_body(request), type=route.body))
         found = await route.handler(door, *given, **request.match_info)
     except (ValueError, msgspec.MsgspecError) as error:
         return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md, or GET /openapi.json.")

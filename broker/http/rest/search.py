@@ -5,7 +5,7 @@ The caller goes on with ``more``, so a node remembers nothing about a search, an
 
 import asyncio
 import time
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from itertools import islice
 from typing import Any
 
@@ -13,6 +13,7 @@ import msgspec
 
 from ottla.client.consumer import Consumer, ConsumerRecord
 
+from ..memory import DecodedBatches, request_memory
 from ..record_json import show_record
 from ..short_records import shorten
 from .door import RestDoor
@@ -67,7 +68,11 @@ async def search(door: RestDoor, query: SearchQuery, *, topic: str) -> Found:
     terms = read_terms(query.find)
     partitions = None if query.partition is None else [query.partition]
     reading = READING | {"skip_unreadable": query.skip_unreadable}
-    async with (await door.client()).consumer(topic, partitions=partitions, start="latest", **reading) as consumer:
+    await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
+    async with AsyncExitStack() as stack:
+        consumer = (await door.client()).consumer(topic, partitions=partitions, start="latest", **reading)
+        consumer.limit_memory(stack.enter_context(DecodedBatches()))
+        await stack.enter_async_context(consumer)
         if len(consumer.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
         run = _Search(consumer, terms, query.cut)

@@ -22,6 +22,7 @@ from ottla.protocol.records import AbortedRange, FetchResponse, FetchResult
 from ottla.raft.metadata.security.quotas import CONSUME
 
 from ...api.fetch import LongPolls
+from ...replication.replica_session import RESPONSE_BYTES_MAX
 from ..caller import Caller, Parts
 from ..throttling import charge
 from ..versions import SERVED, ApiKey
@@ -46,13 +47,12 @@ async def fetch(
     caller: Caller,
     header: Header,
     frame: memoryview,
-    bytes_max: int,
     run_aside: RunAside,
     polls: LongPolls,
 ) -> Parts:
     """Answer a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
     key, version, correlation_id, _, body_at, _ = header
-    read = partial(decode_fetch, frame, body_at, version, view.image.topics, bytes_max)
+    read = partial(decode_fetch, frame, body_at, version, view.image.topics, RESPONSE_BYTES_MAX)
     is_large = len(frame) > LARGE_REQUEST_BYTES
     asked = await run_aside(read) if is_large else read()
     caller.subject = asked.request

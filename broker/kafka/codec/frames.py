@@ -5,6 +5,7 @@ own buffer for the rest, so that only the first part of a large batch is copied.
 client that only announces a large request gets little memory.
 """
 
+from ottla.wire.message_memory import TIGHT_READ_BYTES, MessageMemory
 from ottla.wire.spare_buffer import SpareBuffer
 
 from .oversized_produce import REQUEST_BYTES_MAX, OversizedProduce
@@ -18,6 +19,7 @@ HEADSTART = 8
 once."""
 SPARE_HEADSTART = 32
 """A request may get the spare buffer if it is at most this many times as large as the bytes received."""
+UNRESERVED_BYTES_MAX = 16 << 10
 SMALLEST_REQUEST = 10
 """Api key, version, correlation id and the length of the client id."""
 
@@ -30,7 +32,8 @@ class FrameReader:
     """Splits the bytes of one connection into requests.
 
     All readers use the buffer ``shared``, but only between ``buffer`` and ``received``. No other reader may be called
-    between these two calls. They may share ``spare`` too.
+    between these two calls. They may share ``spare`` too. If ``memory`` is set, each large request has a reservation
+    until it is complete.
     """
 
     def __init__(self, shared: bytearray, bytes_max: int, spare: SpareBuffer | None = None) -> None:
@@ -38,6 +41,7 @@ class FrameReader:
         self._spare = spare or SpareBuffer()
         self.bytes_min, self.bytes_max = SMALLEST_REQUEST, bytes_max  # limits of one request
         self.shortens_produce = False  # whether a larger Produce request is read without its large batches
+        self.memory: MessageMemory | None = None
         self._oversized: OversizedProduce | None = None
         self._start = bytearray()  # an incomplete length field
         self._frame = bytearray()
@@ -56,7 +60,21 @@ class FrameReader:
 
     def buffer(self) -> memoryview:
         """Return the buffer for the next bytes."""
-        return memoryview(self._frame)[self._filled :] if self._length else self._shared
+        if not self._length:
+            is_tight = self.memory is not None and self.memory.is_tight and self._oversized is None
+            return self._shared[:TIGHT_READ_BYTES] if is_tight else self._shared
+        if self._filled == len(self._frame):
+            # A new buffer, because the caller may still have a view of the old one, which therefore cannot be resized.
+            grown = bytearray(min(self._length, max(GROWN_FROM_BYTES, 2 * self._filled)))
+            grown[: self._filled] = self._frame
+            self._frame = grown
+        return memoryview(self._frame)[self._filled :]
+
+    def drop(self) -> None:
+        """Free the buffer of an incomplete request, because no more is read."""
+        self._frame, self._length, self._filled, self._oversized = bytearray(), 0, 0, None
+        if self.memory is not None:
+            self.memory.release()
 
     def received(self, size: int) -> list[memoryview]:
         """Note that ``size`` more bytes are in the buffer, and return the requests that are complete now.
@@ -68,18 +86,11 @@ class FrameReader:
         if not self._length:
             return self._split(self._shared[:size])
         self._filled += size
-        if self._filled == self._length:
-            return [self._finish()]
-        if self._filled == len(self._frame):
-            # A new buffer, because the caller may still have a view of the old one, which therefore cannot be resized.
-            grown = bytearray(min(self._length, 2 * len(self._frame)))
-            grown[: self._filled] = self._frame
-            self._frame = grown
-        return []
+        return [self._finish()] if self._filled == self._length else []
 
     def _finish(self) -> memoryview:
-        whole, self._frame = self._frame, bytearray()
-        self._length = self._filled = 0
+        whole = self._frame
+        self.drop()
         self._spare.offer(whole)
         return memoryview(whole).toreadonly()
 
@@ -94,6 +105,7 @@ class FrameReader:
             position += INT32.size
             if length > self.bytes_max:
                 self._oversized = OversizedProduce(length, self.bytes_max)
+                self._reserve(self.bytes_max)
                 return frames + self._shorten(data[position:])
             end = position + length
             if end > len(data):
@@ -110,11 +122,17 @@ class FrameReader:
         rest = request.feed(data)
         if request.missing:
             return []
-        self._oversized = None
+        self.drop()
         return [memoryview(request.kept).toreadonly(), *self._split(rest)]
+
+    def _reserve(self, size: int) -> bool:
+        return size <= UNRESERVED_BYTES_MAX or self.memory is None or self.memory.reserve(size)
 
     def _begin(self, length: int, first: memoryview) -> None:
         self._length, self._filled = length, len(first)
+        if not self._reserve(length):
+            self._frame = bytearray(first)
+            return
         spare = self._spare.take(length) if SPARE_HEADSTART * len(first) >= length else None
         self._frame = spare or bytearray(min(length, max(GROWN_FROM_BYTES, HEADSTART * len(first))))
         memoryview(self._frame)[: len(first)] = first  # a bytearray itself would copy ``first`` twice

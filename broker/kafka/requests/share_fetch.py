@@ -78,7 +78,7 @@ async def share_fetch(view: BrokerView, caller: Caller, header: Header, request:
         tuple(key for key in keys if key not in denied),
         member,
         0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
-        min(request.max_bytes, RESPONSE_BYTES_MAX),
+        min(request.max_bytes, view.api.memory.response_bytes_max(), RESPONSE_BYTES_MAX),
         0 if only_acknowledges or denied else milliseconds(request.max_wait) / 1000,
         careful=True,
         whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,

@@ -12,8 +12,9 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
+from ottla.broker.concurrency.memory_budget import MemoryBudget
 from ottla.broker.config import Settings
-from ottla.broker.http.streams import DataStream, InflightBudget
+from ottla.broker.http.streams import DataStream
 from ottla.broker.observability.request_metrics import RequestMetrics
 from ottla.broker.quota.meter import Meter
 from ottla.protocol.error_codes import ErrorCode
@@ -99,7 +100,7 @@ class Door:
     def __init__(self, settings: Settings = SETTINGS, total: int = 1 << 30) -> None:
         self.api = FakeApi()
         self.settings = settings
-        self.total = InflightBudget(total)
+        self.total = MemoryBudget(total)
         self.over = asyncio.Event()
         self.disk = FakeDisk()
 
@@ -373,13 +374,13 @@ async def test_a_produces_answer_counts_until_the_client_takes_it():
             gate.set_result((long, []))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        assert door.total._used
+        assert door.total.used
         await asyncio.wait_for(door.over.wait(), 10)
         await asyncio.wait_for(door.total.idle(), 10)
 
 
 async def test_budgets():
-    budget = InflightBudget(10)
+    budget = MemoryBudget(10)
     budget.take(9)
     await budget.wait()
     budget.take(9)

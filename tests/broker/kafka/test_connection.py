@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import ottla.broker.kafka.responses as responses_module
+from ottla.broker.concurrency.memory_budget import MemoryBudget
 from ottla.broker.concurrency.watchdog import PROGRESS_MIN
 from ottla.broker.kafka.caller import Caller, Hangup, Parts, Postponed
 from ottla.broker.kafka.codec.header import Header, response_header
@@ -43,6 +44,11 @@ class FakeTransport(asyncio.Transport):
     def is_closing(self) -> bool:
         return self.aborted
 
+    def set_write_buffer_limits(self, high: Any = None, low: Any = None) -> None: ...
+
+    def writelines(self, parts: Any) -> None:
+        self.write(b"".join(parts))
+
     def can_write_eof(self) -> bool:
         return True
 
@@ -72,6 +78,7 @@ class FakeDoor:
         self.forgotten: list[int] = []
         self.on_append = lambda: None
         self.inflight = 0
+        self.memory = MemoryBudget(1 << 20)
         self.has_room: asyncio.Event | None = None
         self.stays = True
         self.must_log_in = False
@@ -134,9 +141,8 @@ class FakeDoor:
     def unsent(self, change: int) -> None:
         self.unsent_bytes += change
 
-    def holds(self, change: int) -> bool:
+    def holds(self, change: int) -> None:
         self.partial += change
-        return self.partial <= 1 << 20
 
 
 class Story:
@@ -384,11 +390,27 @@ async def test_no_more_produces_are_begun_than_may_be_unanswered() -> None:
     assert story.door.begun == list(range(LIMITS.requests + 1))
 
 
-async def test_too_much_that_is_not_whole_ends_the_connection_that_brings_it() -> None:
+async def test_a_large_request_waits_for_its_memory_and_is_then_read() -> None:
     story = Story()
-    story.door.partial = 1 << 20
-    story.receive(struct.pack(">i", 500_000) + b"part")
-    assert story.transport.aborted
+    frame = on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, 1, 0) + bytes(200_000))
+    with story.door.memory.reservation("incomplete_requests") as other:
+        other.hold(200_000)
+        story.receive(frame[:100])
+        assert (story.transport.reading, story.connection.busy, story.door.partial) == (False, True, 96)
+    await settle()
+    assert (story.transport.reading, story.door.memory.used) == (True, len(frame) - 4)
+    story.receive(frame[100:])
+    assert (story.door.begun, story.door.memory.used, story.transport.aborted) == ([1], 0, False)
+
+
+@pytest.mark.parametrize("waits", [False, True])
+async def test_a_lost_connection_gives_up_its_reservation(waits: bool) -> None:
+    story = Story()
+    with story.door.memory.reservation("incomplete_requests") as other:
+        other.hold(200_000 * waits)
+        story.receive(struct.pack(">i", 200_000) + b"part")
+        story.connection.connection_lost(None)
+    assert (story.door.memory.used, story.door.memory.is_tight, story.door.partial) == (0, False, 0)
 
 
 async def test_one_that_may_not_stay_is_closed_at_once() -> None:
@@ -559,8 +581,10 @@ async def test_a_finishing_connection_ends_once_after_its_last_usual_answer() ->
     assert not story.transport.ended
     story.connection.pause_writing()
     story.door.tell[1]()
-    assert (story.answered, story.transport.ended) == ([1], True)
+    assert (story.answered, story.transport.ended) == ([1], False)  # a part of it may still be in its file
     story.connection.resume_writing()
+    await settle()
+    assert story.transport.ended
     story.connection._go_on()  # the transport refuses a second end
 
 

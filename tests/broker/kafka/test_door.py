@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.http.streams import InflightBudget
 from ottla.broker.kafka import door as door_module
 from ottla.broker.kafka.caller import Caller
-from ottla.broker.kafka.codec.header import CLIENT_ID_MAX, Header, read_header
+from ottla.broker.kafka.codec.header import CLIENT_ID_MAX, read_header
 from ottla.broker.kafka.door import KafkaDoor, Served
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability.metrics import Metrics
 from ottla.broker.quota.meter import Meter
+from tests.budgets import budgets
 
 from .kio_bytes import frame_of, request_class
 
@@ -42,7 +42,7 @@ async def nothing() -> None: ...
 
 def door_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaDoor:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0", "inflight_bytes_max": 256 << 20})
-    door = KafkaDoor(settings, Metrics(), InflightBudget(inflight))
+    door = KafkaDoor(settings, Metrics(), budgets(inflight))
     view: Any = SimpleNamespace(api=SimpleNamespace(meter=Meter()))
     door._served = Served(view, served.get("has_room", lambda: True), nothing)
     door._metadata = view
@@ -89,36 +89,11 @@ async def test_who_was_about_to_come_in_is_not_let_in_where_the_door_finishes(tm
     assert not door.opened(second)  # type: ignore[arg-type]
 
 
-async def test_what_is_not_whole_is_bounded_over_all_connections(tmp_path: Path) -> None:
-    door = door_of(tmp_path)
-    most = 256 << 20
-    assert door.holds(most)
-    assert not door.holds(1)
-    assert door.holds(-2)
-    assert door.holds(1)
-
-
 @pytest.mark.parametrize(("inflight", "disk", "room"), [(MAX, True, True), (5, True, False), (MAX, False, False)])
 async def test_the_next_request_waits_for_room_in_the_node(
     tmp_path: Path, inflight: int, disk: bool, room: bool
 ) -> None:
     assert door_of(tmp_path, inflight, has_room=lambda: disk).taken(5) == room
-
-
-async def test_who_takes_answers_slowly_leaves_less_for_the_next_fetch(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    given = []
-
-    async def fetched(view: Any, caller: Caller, header: Header, frame: memoryview, bytes_max: int, *rest: Any) -> Any:
-        given.append(bytes_max)
-
-    monkeypatch.setattr(door_module, "fetch", fetched)
-    door, header = door_of(tmp_path), Header(ApiKey.FETCH, 12, 1, "", 0)
-    for unsent in (0, 200 << 20, 100 << 20, -(300 << 20)):
-        door.unsent(unsent)
-        await door.answer(Caller("", ""), header, memoryview(b""))
-    assert given == [256 << 20, 56 << 20, 1, 256 << 20]
 
 
 @pytest.mark.parametrize("version", [0, 3])

@@ -11,12 +11,12 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.broker.config import load_settings
-from ottla.broker.http.streams import InflightBudget
 from ottla.broker.kafka.listener import KafkaPortTaken, open_kafka
 from ottla.broker.node import Node
 from ottla.broker.observability.metrics import Metrics
 from ottla.client.testing import cluster
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
+from tests.budgets import budgets
 from tests.processes.harness import free_ports
 
 WITHOUT = 3
@@ -125,7 +125,7 @@ def test_a_group_from_outside_finds_its_coordinator() -> None:
 
 async def opened(**flags: Any) -> Any:
     settings = load_settings({"kafka": "127.0.0.1:0", **flags})
-    return await open_kafka(settings, Metrics(), InflightBudget(1))
+    return await open_kafka(settings, Metrics(), budgets())
 
 
 async def test_both_addresses_are_registered() -> None:

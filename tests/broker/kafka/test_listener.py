@@ -13,7 +13,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker.config import load_settings
-from ottla.broker.http.streams import InflightBudget
 from ottla.broker.kafka.listener import KafkaListener, KafkaPortTaken, open_kafka
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability.metrics import Metrics
@@ -21,13 +20,14 @@ from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.records import BatchBuilder
 from ottla.log.model import ProducerEpoch, ProducerId
+from tests.budgets import budgets
 
 from .kio_bytes import request_class
 from .node import Raw
 
 
 async def opened(**flags: Any) -> KafkaListener | None:
-    return await open_kafka(load_settings({"insecure": True, **flags}), Metrics(), InflightBudget(1))
+    return await open_kafka(load_settings({"insecure": True, **flags}), Metrics(), budgets())
 
 
 async def test_a_door_that_is_off_is_none() -> None:

@@ -138,11 +138,11 @@ def test_who_leads_instead_is_told_with_its_address_where_the_client_can_reach_i
 
 async def test_the_port_that_is_advertised_is_the_one_that_is_registered() -> None:
     from ottla.broker.config import load_settings
-    from ottla.broker.http.streams import InflightBudget
     from ottla.broker.observability.metrics import Metrics
+    from tests.budgets import budgets
 
     settings = load_settings({"insecure": True, "kafka": "127.0.0.1:0", "kafka_advertise": "outside:9999"})
-    opened = await open_kafka(settings, Metrics(), InflightBudget(1))
+    opened = await open_kafka(settings, Metrics(), budgets())
     assert opened is not None
     assert (opened.listener.host, opened.listener.port) == ("outside", 9999)
     await opened.door.close()

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.http.streams import InflightBudget
 from ottla.broker.kafka.door import KafkaDoor
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.lifecycle.assembly import Parts
 from ottla.broker.node import Node
 from ottla.broker.observability.metrics import Metrics
+from tests.budgets import budgets
 
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 
@@ -200,7 +200,7 @@ class Slow:
 @pytest.mark.parametrize("finishing", [True, False])
 async def test_who_takes_a_last_answer_has_a_moment_to(tmp_path: Path, finishing: bool) -> None:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0"})
-    door, slow = KafkaDoor(settings, Metrics(), InflightBudget(1)), Slow()
+    door, slow = KafkaDoor(settings, Metrics(), budgets()), Slow()
     door._connections[slow] = None  # type: ignore[index]
     if finishing:
         door.finish()

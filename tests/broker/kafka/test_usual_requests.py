@@ -13,6 +13,7 @@ from uuid import UUID
 
 import pytest
 
+from ottla.broker.concurrency.memory_budget import MemoryBudget
 from ottla.broker.kafka import door, usual_requests
 from ottla.broker.kafka.codec import header as header_module
 from ottla.broker.kafka.codec.header import read_header
@@ -198,7 +199,7 @@ def test_a_partition_with_tags_needs_the_general_path(filled: UUID, raw: Raw, pa
 def test_unread_responses_leave_room_for_one_batch(
     filled: UUID, raw: Raw, paths: Paths, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(door.KafkaDoor, "_room_for_records", lambda self: 1)
+    monkeypatch.setattr(MemoryBudget, "response_bytes_max", lambda self: 1)
     records = raw.ask(fetch(filled, {})).responses[0].partitions[0].records
     assert (len(records), paths.handled) == (len(a_batch(b"x" * SIZES[0], 2)), 1)
 

@@ -37,6 +37,7 @@ from ottla.raft.metadata.security.state import NO_SECURITY, Security
 from ottla.wire.upgrade import open_stream
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
+from tests.budgets import budgets
 
 
 class Secured(NamedTuple):
@@ -176,7 +177,14 @@ def test_every_path_has_a_row() -> None:
         desk: Any = SimpleNamespace(add_routes=lambda app: app.router.add_post(FORMING_PATH, JoinDesk(None).handle))
         logins = HttpLogins(lambda: NO_SECURITY, None, SystemClock(), SystemChance())
         door = HttpDoor(
-            SimpleNamespace(), Settings(), Metrics(), desk, JoinDesk(None), RecoveryDesk(None, SystemChance()), logins
+            SimpleNamespace(),
+            Settings(),
+            Metrics(),
+            budgets(),
+            desk,
+            JoinDesk(None),
+            RecoveryDesk(None, SystemChance()),
+            logins,
         )  # type: ignore[arg-type]
         named = ((route.method, route.resource) for route in door._app.router.routes())
         return {(method, resource.canonical) for method, resource in named if resource and method != "HEAD"}

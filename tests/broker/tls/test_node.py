@@ -1,22 +1,17 @@
 """TLS at the ports of real nodes: the time from which they answer it, and refused clients without it."""
 
-import asyncio
 import base64
 import http.client
 import socket
 import ssl
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
-from http.client import HTTPConnection, HTTPSConnection
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-import uvloop
-from structlog.testing import capture_logs
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security import access
-from ottla.broker.tls.room import tls_connections_max
 from ottla.client import RequestFailed, sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import request_class
@@ -114,40 +109,6 @@ def test_a_secret_that_is_too_short_for_a_ca_gives_no_mode_on(tmp_path: Path) ->
         client.admin.add_user("admin", "password", is_super=True)
         with pytest.raises(RequestFailed, match="16 bytes; a CA needs 32"):
             client.admin.set_security_mode("on")
-
-
-def test_without_uvloop_a_quarter_of_the_connections_may_use_tls(tmp_path: Path) -> None:
-    certificate, _, ca = node_files(tmp_path)
-    assert ca is not None
-    with (
-        capture_logs() as logs,
-        cluster(kafka=True, tls_cert=str(certificate), tls_ca=str(ca), connections_max=8) as servers,
-        ExitStack() as connections,
-    ):
-        [server], [kafka] = servers.servers, servers.kafka_servers
-        raws = [connections.enter_context(Raw(kafka, trusting(ca))) for _ in range(2)]
-        assert all(raw.is_served() for raw in raws)
-        with Raw(kafka, trusting(ca)) as third, Raw(kafka) as plain:
-            assert not third.is_served()
-            assert plain.is_served()
-
-        def status(has_tls: bool) -> int:
-            made = HTTPSConnection(server, context=trusting(ca)) if has_tls else HTTPConnection(server)
-            made.request("GET", "/v1/session")
-            connections.callback(made.close)
-            return made.getresponse().status
-
-        assert [status(True) for _ in range(3)] == [200, 200, 503]
-        assert status(False) == 200
-    [limited] = [each for each in logs if each["event"] == "tls.connections.limited"]
-    assert limited["most"] == 2
-
-
-def test_with_uvloop_all_connections_may_use_tls() -> None:
-    async def ask() -> int:
-        return tls_connections_max(2_000)
-
-    assert (uvloop.run(ask()), asyncio.run(ask())) == (2_000, 500)
 
 
 def test_given_files_serve_tls_in_every_mode(tmp_path: Path) -> None:

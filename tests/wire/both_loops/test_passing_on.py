@@ -14,7 +14,7 @@ import pytest
 from ottla.broker.tls.contexts import load
 from ottla.log.environment.file_piece import FilePiece
 from ottla.log.environment.storage import SystemFile, SystemStorage
-from ottla.wire.passing_on import Part, PartWriter
+from ottla.wire.passing_on import PROBE_BYTES, Part, PartWriter
 from tests.certificates import node_files
 
 TIME_S = 30
@@ -32,11 +32,24 @@ def whole(parts: list[Part]) -> bytes:
     return b"".join(part.read() if isinstance(part, FilePiece) else part for part in parts)
 
 
+class Writing(asyncio.Protocol):
+    """Has the writer of a connection, and passes flow control on to it."""
+
+    def connection_made(self, transport) -> None:
+        self.has_room = asyncio.Event()
+        self.writer = PartWriter(transport, self.has_room.set)
+        self.pause_writing, self.resume_writing = self.writer.pause, self.writer.resume
+
+
+def writer_of(transport: asyncio.Transport) -> PartWriter:
+    return transport.get_protocol().writer
+
+
 @asynccontextmanager
 async def connected() -> AsyncIterator[tuple[asyncio.Transport, socket.socket]]:
     """Yield a transport and the peer's socket, from which nothing reads yet."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *server.getsockname())
+        transport, _ = await asyncio.get_running_loop().create_connection(Writing, *server.getsockname())
         peer, _ = server.accept()
         with peer:
             yield transport, peer
@@ -59,9 +72,23 @@ async def test_parts_arrive_in_order(file: SystemFile, waiting: bytes) -> None:
         assert bool(transport.get_write_buffer_size()) is bool(waiting)
         parts = [b"head", file.piece(5, 40_000), b"", file.piece(100, SIZE - 100), bytes(12_000_000), file.piece(0, 9)]
         wanted = waiting + whole(parts)
-        PartWriter(transport).write(parts)
-        PartWriter(transport).write([b"next"])
+        writer_of(transport).write(parts)
+        writer_of(transport).write([b"next"])
         assert await received(peer, len(wanted) + 4) == wanted + b"next"
+
+
+async def test_pieces_for_a_slow_reader_stay_in_their_file(file: SystemFile) -> None:
+    async with connected() as (transport, peer), asyncio.timeout(TIME_S):
+        limits, writer = transport.get_write_buffer_limits(), writer_of(transport)
+        parts = [part for _ in range(5) for part in (b"head", file.piece(0, SIZE))]
+        wanted, data = whole(parts), b""
+        writer.write(parts)
+        assert writer.is_full
+        while len(data) < len(wanted):
+            assert transport.get_write_buffer_size() <= PROBE_BYTES
+            data += await received(peer, 1)
+        await transport.get_protocol().has_room.wait()
+        assert (data == wanted, writer.is_full, transport.get_write_buffer_limits()) == (True, False, limits)
 
 
 async def test_the_end_of_a_message_does_not_wait_for_the_next_one(file: SystemFile) -> None:
@@ -79,7 +106,7 @@ async def test_a_file_that_was_closed_and_removed_is_sent(file: SystemFile, tmp_
         SystemStorage().remove(tmp_path / "records")
         other = SystemStorage().open(tmp_path / "other", create=True)
         assert other.descriptor != descriptor
-        PartWriter(transport).write([piece])
+        writer_of(transport).write([piece])
         assert await received(peer, SIZE) == wanted
         del piece
         with pytest.raises(OSError, match="Bad file descriptor"):
@@ -102,7 +129,7 @@ async def test_the_remains_of_a_failed_write_can_be_cut_off_meanwhile(file: Syst
         piece, wanted = file.piece(0, SIZE), file.read(0, SIZE)
         file.append(b"half a batch")
         file.truncate(SIZE)
-        PartWriter(transport).write([piece])
+        writer_of(transport).write([piece])
         assert await received(peer, SIZE) == wanted
 
 
@@ -143,10 +170,11 @@ async def test_over_tls_pieces_are_encrypted(file: SystemFile, tmp_path: Path) -
 async def test_a_file_that_fails_ends_one_connection_and_then_tells_its_readers(
     file: SystemFile, waiting: bytes
 ) -> None:
-    async with connected() as (transport, _):
+    async with connected() as (transport, peer):
         transport.write(waiting)
         os.ftruncate(file.descriptor, 50_000)  # the disk has lost the rest
-        PartWriter(transport).write([b"head", file.piece(40_000, 40_000)])
+        writer_of(transport).write([b"head", file.piece(40_000, 40_000)])
+        assert len(await received(peer, len(waiting) + SIZE)) < len(waiting) + 40_000
         assert transport.is_closing()
     with pytest.raises(OSError, match="shorter"):
         file.piece(40_000, 40_000)

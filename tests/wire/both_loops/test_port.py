@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -12,7 +13,8 @@ from typing import Any, cast
 import pytest
 
 from ottla.broker.tls.contexts import Loaded, load
-from ottla.wire.port import Port
+from ottla.log.environment.storage import SystemStorage
+from ottla.wire.port import HANDSHAKES_AT_ONCE, Port, PortLimits
 from ottla.wire.tls import has_tls, server_certificate
 from tests.certificates import node_files
 
@@ -168,7 +170,7 @@ async def test_a_client_that_says_nothing_is_closed_and_so_is_the_oldest_of_too_
         assert await echoes(*third)
 
 
-async def test_a_crowd_begins_one_handshake_in_each_pass_of_the_loop(
+async def test_a_crowd_begins_a_few_handshakes_in_each_pass_of_the_loop(
     loaded: Loaded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loop, passes, begun, begin = asyncio.get_running_loop(), 0, list[int](), Port._begin
@@ -191,7 +193,45 @@ async def test_a_crowd_begins_one_handshake_in_each_pass_of_the_loop(
             writer.write(hello_of_a_client())
         count()
         await until(lambda: len(begun) == 30)
-    assert len(set(begun)) == 30
+    assert max(map(begun.count, begun)) <= HANDSHAKES_AT_ONCE < 30
+
+
+async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(loaded: Loaded, tmp_path: Path) -> None:
+    async with Served(loaded) as served, asyncio.timeout(TIME_S):
+        served.answer_tls()
+        reader, writer = await served.connect(tls=True)
+        assert await echoes(reader, writer)
+        file, changing = SystemStorage().open(tmp_path / "records", create=True), bytearray(b"before")
+        served.callback(file.close)
+        file.append(stored := os.urandom(9_000_000))
+        parts = [
+            b"a",
+            b"",
+            b"b" * 20_000,
+            piece := file.piece(1, 8_999_999),
+            changing,
+            *[b"cd"] * 20_000,
+            file.piece(0, 5),
+        ]
+        served.made[0].transport.writelines(parts)
+        changing[:] = b"after!"
+        assert len(piece) > 4_000_000  # most of it has not been read
+        wanted = b"a" + b"b" * 20_000 + stored[1:] + b"before" + b"cd" * 20_000 + stored[:5]
+        assert await reader.readexactly(len(wanted)) == wanted
+
+
+@pytest.mark.parametrize("tls", [False, True])
+async def test_each_connection_is_counted_until_its_end(loaded: Loaded, tls: bool) -> None:
+    counts: list[tuple[int, bool]] = []
+    limits = PortLimits()
+    limits.count = lambda change, *, has_tls: counts.append((change, has_tls))
+    async with Served(loaded, limits=limits) as served:
+        served.answer_tls()
+        reader, writer = await served.connect(tls=tls)
+        assert await echoes(reader, writer)
+        assert counts == [(1, tls)]
+        writer.close()
+        await until(lambda: counts == [(1, tls), (-1, tls)])
 
 
 async def test_a_server_that_closes_sends_everything_first(loaded: Loaded) -> None:

@@ -1,0 +1,244 @@
+"""Counts the memory of HTTP requests against the node's budget: bodies, the work of handlers, and responses.
+
+A request waits in turn for its memory. After WAIT_S it gets status 503, and may be repeated: nothing has happened yet.
+"""
+
+import asyncio
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from contextvars import ContextVar
+from typing import TypeVar
+
+from aiohttp import hdrs, web
+from aiohttp.typedefs import Handler, Middleware
+
+from ottla.log.batch.records import RecordBatch
+from ottla.protocol.errors import OttlaError
+from ottla.wire.traffic import sent_bytes
+
+from ..concurrency.memory_budget import SIZE_CLASSES, MemoryBudget, Reservation
+from ..concurrency.watchdog import Watchdog
+from ..observability.request_metrics import waiting_as
+
+T = TypeVar("T")
+
+WAIT_S = 20.0
+ON_LOOP_BYTES_MAX = 1 << 20
+FREE_BYTES = 16 << 10
+"""A body or a response of this size needs no reservation."""
+CHUNK_BYTES = 256 << 10
+RESPONSE_CHUNK_BYTES = 64 << 10
+BODY_COPIES = 6
+"""Records exist as bytes, text, documents, values, a batch and a frame before they reach their leader."""
+OBJECT_BYTES, OBJECTS_MAX = 1500, 20_000
+"""Each JSON object of a body becomes Python objects, and each record a task."""
+DECODED_RECORD_BYTES = 200
+
+
+class MemoryLimitReached(OttlaError):
+    """A request has waited too long for memory."""
+
+    code = "OTTLA-MEMORY-LIMIT"
+
+
+class RequestMemory:
+    """The reservations of one request. ``handler`` is that for the handler's work, and then for its response."""
+
+    def __init__(self, budget: MemoryBudget, request: web.Request, parsing: asyncio.Lock) -> None:
+        self.budget = budget
+        self.parsing = parsing  # one thread at a time, because each competes with the event loop for the GIL
+        self.request = request
+        self.handler = budget.reservation("handlers")
+
+    async def reserve(self, size: int, reservation: Reservation | None = None) -> None:
+        """Wait for ``size`` bytes, by default for the handler. Raises MemoryLimitReached and ConnectionError."""
+        try:
+            with waiting_as("queue"):
+                async with asyncio.timeout(WAIT_S):
+                    await (reservation or self.handler).acquire(size)
+        except TimeoutError:
+            raise self.refusal() from None
+        if self.request.transport is None:
+            raise ConnectionResetError("the client has disconnected")
+
+    def refusal(self) -> MemoryLimitReached:
+        """Count a refusal, and return its error."""
+        self.budget.refusals += 1
+        return MemoryLimitReached(
+            f"other clients use the memory that inflight.bytes.max allows, {self.budget.limit} bytes.",
+            hint="Try again soon, or use another node.",
+            retriable=True,
+        )
+
+
+_current: ContextVar[RequestMemory] = ContextVar("request_memory")
+
+
+def request_memory() -> RequestMemory:
+    """Return the reservations of the request that is being handled."""
+    return _current.get()
+
+
+def within_budget(budget: MemoryBudget, send_timeout_s: float) -> Middleware:
+    """Return the middleware that gives each request its reservations, and sends large responses."""
+    parsing = asyncio.Lock()
+
+    @web.middleware
+    async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+        memory = RequestMemory(budget, request, parsing)
+        _current.set(memory)
+        with memory.handler:
+            response = await handler(request)
+            body = response.body if isinstance(response, web.Response) and not response.prepared else None
+            if not isinstance(body, bytes) or len(body) <= FREE_BYTES or request.method == "HEAD":
+                return response
+            with memory.handler if memory.handler.size else budget.reservation("responses") as unsent:
+                unsent.hold(len(body))
+                unsent.depend_on(request.transport)
+                return await _send(request, response, body, send_timeout_s)
+
+    return middleware
+
+
+async def _send(
+    request: web.Request, response: web.StreamResponse, body: bytes, timeout_s: float
+) -> web.StreamResponse:
+    """Send a body in chunks, which the transport would otherwise copy. Disconnects a client that does not read."""
+    if (transport := request.transport) is None:
+        return response
+    watchdog = Watchdog(timeout_s, transport.abort, lambda: sent_bytes(transport))
+    watchdog.guard()
+    try:
+        with suppress(ConnectionError):
+            writer = await response.prepare(request)
+            assert writer is not None
+            if not response.compression:  # otherwise aiohttp has the compressed body
+                for start in range(0, len(body), RESPONSE_CHUNK_BYTES):
+                    await writer.write(body[start : start + RESPONSE_CHUNK_BYTES])
+                response.body = None  # type: ignore[attr-defined]
+            await response.write_eof()
+    finally:
+        watchdog.stop()
+    return response
+
+
+# --- bodies of requests ----------------------------------------------------------------------------------------------
+
+
+async def read_body(request: web.Request) -> bytes:
+    """Return the decompressed body, with memory reserved for the handler's work on it.
+
+    Raises MemoryLimitReached, ConnectionError, and an HTTPException for a body that is too large or damaged.
+    """
+    memory, bytes_max = request_memory(), request.client_max_size
+    encoding = request.headers.get(hdrs.CONTENT_ENCODING, "identity").strip().lower()
+    if encoding not in ("", "identity", "gzip", "deflate"):
+        raise web.HTTPUnsupportedMediaType(text=f"the content encoding is {encoding[:50]!r}, not gzip or deflate")
+    _check_size(request.content_length or 0, bytes_max)
+    with ExitStack() as reservations:
+        body = await _receive(memory, bytes_max, reservations)
+        is_compressed = encoding in ("gzip", "deflate") and bool(body)
+        size = objects = 0
+        for chunk in _inflated(body) if is_compressed else (body,):  # only measured, to know what must be reserved
+            size, objects = size + len(chunk), objects + chunk.count(b"}")
+            _check_size(size, bytes_max)
+            if size > len(chunk):
+                await asyncio.sleep(0)
+        if (needed := BODY_COPIES * size + OBJECT_BYTES * min(objects, OBJECTS_MAX)) > FREE_BYTES:
+            await memory.reserve(needed)
+    return b"".join(_inflated(body)) if is_compressed else body
+
+
+async def parse_body(request: web.Request, parse: Callable[[bytes], T]) -> T:
+    """Read the body and parse it. A large one is parsed in a thread, since that would stop the quorum's heartbeats."""
+    body = await read_body(request)
+    if len(body) <= ON_LOOP_BYTES_MAX:
+        return parse(body)
+    async with request_memory().parsing:
+        with waiting_as("local"):
+            return await asyncio.to_thread(parse, body)
+
+
+def _check_size(size: int, bytes_max: int) -> None:
+    if size > bytes_max:
+        text = f"the body has more than {bytes_max} bytes, which is frame.bytes.max"
+        raise web.HTTPRequestEntityTooLarge(bytes_max, size, text=text)
+
+
+async def _receive(memory: RequestMemory, bytes_max: int, reservations: ExitStack) -> bytes:
+    """Read the body as it was sent. Without a known length, each larger size class is reserved when it is reached."""
+    request, size, reserved = memory.request, 0, FREE_BYTES
+    chunks: list[bytes] = []
+    reservations.callback(chunks.clear)  # aiohttp keeps an error of the connection, and so this frame
+    held: list[Reservation] = []
+    while True:
+        if (expected := max(size, request.content_length or 0)) > reserved:
+            reserved = request.content_length or next((each for each in SIZE_CLASSES if each >= expected), bytes_max)
+            held.append(reservations.enter_context(memory.budget.reservation("incomplete_requests")))
+            await memory.reserve(reserved, held[-1])
+            held[-1].depend_on(request.transport)
+        if not (chunk := await request.content.read(min(reserved, CHUNK_BYTES))):
+            break
+        chunks.append(chunk)
+        _check_size(size := size + len(chunk), bytes_max)
+    for each in held:
+        each.depend_on(None)
+    body = b"".join(chunks)
+    chunks.clear()
+    return body
+
+
+def _inflated(body: bytes) -> Iterator[bytes]:
+    """Yield the content of gzip members, or of deflate data with or without zlib's header. Raises HTTPBadRequest."""
+    window = 31 if body[:2] == b"\x1f\x8b" else 15 if body[0] & 0x0F == 8 else -15
+    stream = zlib.decompressobj(window)
+    try:
+        for start in range(0, len(body), FREE_BYTES):
+            data = body[start : start + FREE_BYTES]
+            while True:
+                if stream.eof:
+                    stream = zlib.decompressobj(window)
+                yield (chunk := stream.decompress(data, CHUNK_BYTES))
+                data = stream.unused_data if stream.eof else stream.unconsumed_tail
+                if not data and (stream.eof or len(chunk) < CHUNK_BYTES):
+                    break
+    except zlib.error as error:
+        raise web.HTTPBadRequest(text=f"the body cannot be decompressed: {error}") from error
+    if not stream.eof:
+        raise web.HTTPBadRequest(text="the compressed body ends early")
+
+
+# --- records that handlers read --------------------------------------------------------------------------------------
+
+
+class DecodedBatches:
+    """The reservation for the batch that a handler's consumer decodes; see ``Consumer.limit_memory``.
+
+    With ``is_streamed``, the batch is kept until the client has read its records.
+    """
+
+    def __init__(self, *, is_streamed: bool = False) -> None:
+        memory = request_memory()
+        self._client = memory.request.transport if is_streamed else None
+        self._decoded = memory.budget.reservation("decompression")
+        self._fetched = memory.budget.reservation("responses")
+
+    def __enter__(self) -> "DecodedBatches":
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.release()
+
+    async def reserve(self, batch: RecordBatch) -> None:
+        """Wait until the records of this batch may be decoded."""
+        if self._client is not None:
+            self._fetched.hold(batch.size_bytes)  # otherwise the handler's reservation covers it
+        with waiting_as("queue"):
+            await self._decoded.acquire(2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * batch.record_count)
+        self._decoded.depend_on(self._client)
+
+    def release(self) -> None:
+        """Note that no batch is decoded."""
+        self._decoded.release()
+        self._fetched.release()

@@ -1,0 +1,173 @@
+"""Requests get the same results while they wait for memory, or a retriable error, and leave nothing counted."""
+
+import asyncio
+import contextlib
+import gzip
+import io
+import json
+import zlib
+
+import aiohttp
+import pytest
+
+from ottla.broker.concurrency.memory_budget import MemoryBudget
+from ottla.broker.http import memory
+from ottla.broker.node import Node
+from ottla.broker.settings import Settings
+from ottla.client.client import connect
+from ottla.log.batch.compression import Compression
+from ottla.log.batch.records import BatchBuilder
+from tests.processes.crowd import batch_of, kafka_produce, read_kafka
+
+MB = 1 << 20
+RECORDS = "/v1/topics/t/records"
+JSON = {"Content-Type": "application/json"}
+TIME_S = 120
+
+
+@contextlib.asynccontextmanager
+async def served(tmp_path, **settings):
+    """Yield a node that runs in this event loop, and a session for its HTTP port."""
+    ports = {"http": "127.0.0.1:0", "kafka": "127.0.0.1:0"}
+    node = Node(Settings(data=str(tmp_path / "data"), num_partitions=1, **ports, **settings), version="0")
+    try:
+        await node.start()
+        async with asyncio.timeout(TIME_S), aiohttp.ClientSession(f"http://127.0.0.1:{node.port}") as session:
+            yield node, session
+            await until(lambda: not any(map(node.budgets.memory.held_bytes, node.budgets.memory.queues)))
+    finally:
+        await node.stop()
+
+
+async def until(condition) -> None:
+    while not condition():
+        await asyncio.sleep(0.01)
+
+
+def waiting(budget: MemoryBudget, purpose: str) -> int:
+    return sum(len(queue.waiting) for queue in budget.queues[purpose])
+
+
+@contextlib.contextmanager
+def exhausted(budget: MemoryBudget, purpose: str, size: int):
+    """Fill the queue for reservations of this size."""
+    with contextlib.ExitStack() as stack:
+        while stack.enter_context(budget.reservation(purpose)).try_resize(size):
+            pass
+        yield
+
+
+def body_of(count: int, size: int) -> bytes:
+    return json.dumps([{"value": {"type": "STRING", "data": f"{n:0{size}}"}} for n in range(count)]).encode()
+
+
+async def post(session, body, **headers):
+    data = io.BytesIO(body) if isinstance(body, bytes) else body
+    async with session.post(RECORDS, data=data, headers=JSON | headers) as response:
+        return response.status, await response.json(content_type=None)
+
+
+async def values(session, query: str = "limit=10000&type=STRING") -> list[str]:
+    async with session.get(f"{RECORDS}?{query}") as response:
+        return [record["value"]["data"] for record in await response.json()]
+
+
+async def test_bodies_in_every_encoding_give_the_same_records(tmp_path) -> None:
+    body = body_of(50, 30_000)
+
+    async def chunked():
+        for start in range(0, len(body), 7_001):
+            yield body[start : start + 7_001]
+
+    forms = [
+        (body, "identity"),
+        (chunked(), "identity"),
+        (gzip.compress(body), "GZIP"),
+        (gzip.compress(body[:999]) + gzip.compress(body[999:]), "gzip"),
+        (zlib.compress(body), "deflate"),
+        (zlib.compress(body, wbits=-15), "deflate"),
+    ]
+    async with served(tmp_path) as (_, session):
+        for number, (data, encoding) in enumerate(forms):
+            assert (await post(session, data, **{"Content-Encoding": encoding}))[0] == 200
+            assert await values(session, f"from={50 * number}&type=STRING") == [f"{n:030000}" for n in range(50)]
+        for data, encoding, status, text in (
+            (gzip.compress(bytes(40 * MB)), "gzip", 413, "frame.bytes.max"),
+            (gzip.compress(body)[:-20], "gzip", 400, "ends early"),
+            (gzip.compress(body) + b"more", "gzip", 400, "cannot be decompressed"),
+            (body, "compress", 415, "not gzip or deflate"),
+        ):
+            answered, problem = await post(session, data, **{"Content-Encoding": encoding})
+            assert (answered, text in problem["detail"]) == (status, True)
+        assert await values(session, "from=300") == []
+
+
+@pytest.mark.parametrize(("purpose", "size"), [("incomplete_requests", MB), ("handlers", 5 * MB)])
+async def test_a_write_waits_for_memory_or_is_refused_without_a_trace(tmp_path, monkeypatch, purpose, size) -> None:
+    async with served(tmp_path) as (node, session):
+        budget, body = node.budgets.memory, body_of(100, 10_000)
+        with exhausted(budget, purpose, size):
+            assert (await post(session, body_of(1, 10)))[0] == 200  # a small one does not wait
+            with monkeypatch.context() as patch:
+                patch.setattr(memory, "WAIT_S", 0.01)
+                status, problem = await post(session, body + b" " * 50_000)
+            assert (status, problem["code"], problem["retriable"], budget.refusals) == (
+                503,
+                "OTTLA-MEMORY-LIMIT",
+                True,
+                1,
+            )
+            writing = asyncio.create_task(post(session, body + b" " * 50_000))
+            await until(lambda: waiting(budget, purpose))
+        assert (await writing)[0] == 200
+        assert len(await values(session)) == 101
+
+
+@pytest.mark.parametrize(("purpose", "size"), [("handlers", 2 * MB), ("handlers", 13 * MB), ("decompression", 0)])
+async def test_a_read_that_waits_for_memory_returns_all_its_records(tmp_path, purpose, size) -> None:
+    async with served(tmp_path) as (node, session):
+        await post(session, body_of(300, 10_000))
+        budget = node.budgets.memory
+        with exhausted(budget, purpose, size or MB // 4), exhausted(budget, purpose, size or MB // 64):
+            reading = asyncio.create_task(values(session))
+            await until(lambda: waiting(budget, purpose))
+        assert await reading == [f"{n:010000}" for n in range(300)]
+
+
+async def test_a_budget_smaller_than_a_request_still_serves_every_protocol(tmp_path) -> None:
+    async with served(tmp_path, inflight_bytes_max=100_000) as (node, session):
+        results = await asyncio.gather(*(post(session, body_of(100, 10_000)) for _ in range(3)))
+        assert [status for status, _ in results] == [200] * 3
+        async with connect(f"127.0.0.1:{node.port}") as client, client.producer() as producer:
+            await asyncio.gather(*(producer.send("t", b"s" * 200_000) for _ in range(10)))
+            reader, writer = await asyncio.open_connection("127.0.0.1", node.kafka_port)
+            with contextlib.closing(writer):
+                writer.write(kafka_produce("t", batch_of(505_000)) * 2)
+                assert [(await read_kafka(reader))[-22:-20] for _ in range(2)] == [bytes(2)] * 2
+            async with client.consumer("t", start="earliest") as consumer:
+                assert len([record async for record in consumer.read_to_end()]) == 410
+        assert len(await values(session)) == 410
+
+
+async def test_an_sdk_request_waits_for_memory_while_small_ones_pass(tmp_path) -> None:
+    async with served(tmp_path) as (node, _), contextlib.AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connect(f"127.0.0.1:{node.port}")) for _ in range(2)]
+        large, small = [await stack.enter_async_context(client.producer()) for client in clients]
+        with exhausted(node.budgets.memory, "incomplete_requests", MB // 2):
+            sending = asyncio.create_task(large.send("t", bytes(900_000)))
+            await until(lambda: waiting(node.budgets.memory, "incomplete_requests"))
+            assert (await small.send("t", b"small")).offset == 0
+        assert (await sending).offset == 1
+
+
+async def test_a_batch_that_decompresses_to_megabytes_is_validated_under_a_reservation(tmp_path) -> None:
+    async with served(tmp_path) as (node, _), connect(f"127.0.0.1:{node.port}") as client:
+        await client.admin.create_topic("t")
+        builder = BatchBuilder(compression=Compression.ZSTD)
+        builder.append(None, bytes(20 * MB), timestamp_ms=client.cluster.clock.now_ms())
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.kafka_port)
+        with contextlib.closing(writer):
+            with exhausted(node.budgets.memory, "decompression", 20 * MB):
+                writer.write(kafka_produce("t", builder.build(), version=7))
+                await until(lambda: waiting(node.budgets.memory, "decompression"))
+            assert (await read_kafka(reader))[-30:-28] == bytes(2)
