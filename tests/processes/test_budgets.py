@@ -1,0 +1,141 @@
+"""A node stays within its memory and its open files, whatever its clients do, and serves them again afterwards."""
+
+import asyncio
+import contextlib
+import resource
+from collections import Counter
+
+import aiohttp
+import pytest
+
+from ottla.client.client import connect
+from ottla.client.errors import OttlaError
+from tests.certificates import node_files, trusting
+
+from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak, status_bytes
+from .harness import Cluster, NodeProcess, is_ready, with_file_limit
+
+pytestmark = pytest.mark.processes
+
+MB = 1 << 20
+TIME_S = 240
+
+
+async def metrics_of(node: NodeProcess) -> Counter[str]:
+    async with aiohttp.ClientSession() as session, session.get(f"http://{node.address}/metrics") as response:
+        lines = (await response.text()).splitlines() if response.ok else []
+    return Counter(
+        {name: float(value) for name, _, value in (each.rpartition(" ") for each in lines if each[0] != "#")}
+    )
+
+
+async def until(condition) -> None:
+    while not await condition():
+        await asyncio.sleep(0.1)
+
+
+def limited(tmp_path, hard: int, soft: int | None = None) -> Cluster:
+    cluster = Cluster(tmp_path, 1, kafka=True)
+    cluster.node(1).command = with_file_limit(hard, soft)
+    return cluster
+
+
+async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path) -> None:
+    budget = 96 * MB
+    certificate, _, ca = node_files(tmp_path)
+    settings = (f"tls.cert={certificate}", f"tls.ca={ca}", f"inflight.bytes.max={budget}")
+    cluster = Cluster(tmp_path, 1, *(word for each in settings for word in ("--set", each)), kafka=True)
+    async with asyncio.timeout(TIME_S), cluster, prepared(cluster, trusting(ca), 60, 3 * MB) as (node, crowd, witness):
+        async with crowd.running([("http-reader", False, False)]):  # the node loads its SDK
+            await witness.write_until(lambda: bool(crowd.results))
+        idle, clients = node.rss_bytes(), crowd.mix(6 * 4 * len(KINDS))
+        reset_peak(node)
+        served = {kind for kind in KINDS if not kind.startswith(("http-large", "http-gzip", "http-reader"))}
+        async with crowd.running(clients):
+            await witness.write_until(
+                lambda: (
+                    crowd.begun > len(clients)
+                    and all(crowd.results[kind, "ok"] for kind in served)
+                    and crowd.results["kafka-writer", "slow, disconnected"] > 0
+                )
+            )
+        assert status_bytes(node, "VmHWM") - idle < 1.5 * budget
+        assert await witness.lost(crowd) == 0
+
+        async def is_returned() -> bool:
+            metrics = await metrics_of(node)
+            counted = sum(value for name, value in metrics.items() if name.startswith("ottla_inflight_bytes"))
+            return counted < MB and node.rss_bytes() < idle + 70 * MB
+
+        await until(is_returned)
+        assert "memory.clients_disconnected" in node.log
+        assert '"level": "error"' not in node.log
+
+
+async def test_a_node_raises_its_soft_limit_of_files(tmp_path) -> None:
+    async with limited(tmp_path, 900, 200) as cluster:
+        assert resource.prlimit(cluster.node(1).pid, resource.RLIMIT_NOFILE) == (900, 900)
+
+
+async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_path) -> None:
+    async with asyncio.timeout(TIME_S), limited(tmp_path, 256) as cluster, connect(cluster.servers) as client:
+        node, admin = cluster.node(1), client.admin
+        with pytest.raises(OttlaError, match="400 more replicas, but its limit of 256 open files allows"):
+            await admin.create_topic("large", partitions=400)
+        await admin.create_topic(SINK, partitions=50, config={"segment.bytes": MB})
+        with pytest.raises(OttlaError, match="limit of 256 open files"):
+            await admin.grow_topic(SINK, 200)
+        async with client.producer(delivery_timeout_s=5) as producer, contextlib.AsyncExitStack() as clients:
+            await producer.send(SINK, b"first", partition=0)
+            served = Counter()
+            for _ in range(300):
+                reader, writer = await asyncio.open_connection("127.0.0.1", node.kafka_port)
+                clients.callback(writer.close)
+                writer.write(kafka_request(18, 0, b""))
+                with contextlib.suppress(EOFError, ConnectionError):
+                    served["kafka"] += bool(await read_kafka(reader))
+            assert 30 < served["kafka"] < 150
+            for _ in range(100):  # these say nothing, so they could be nodes
+                _, writer = await asyncio.open_connection("127.0.0.1", node.port)
+                clients.callback(writer.close)
+            await until(lambda: asyncio.to_thread(is_ready, node.address))
+
+            async def fill() -> None:
+                for _ in range(256):  # each record begins a segment
+                    await producer.send(SINK, bytes(600_000), partition=0)
+                    served["segments"] += 1
+
+            with pytest.raises(OttlaError, match="limit of 256 open files"):
+                await fill()
+            assert served["segments"] >= 8
+            await producer.send(SINK, b"into a segment that exists", partition=1)
+        await admin.delete_topic(SINK)
+
+        async def has_files() -> bool:
+            return 0 < (await metrics_of(node))["ottla_log_files"] < 10
+
+        await until(has_files)
+        await admin.create_topic("next", partitions=50)
+        async with client.producer() as producer:
+            await producer.send("next", b"again", partition=49)
+        metrics = await metrics_of(node)
+        assert all(
+            metrics[f'ottla_file_refusals_total{{what="{what}"}}'] for what in ("connection", "topic", "segment")
+        )
+        assert await node.stop() == 0
+
+
+async def test_a_start_with_too_few_files_leaves_replicas_offline_until_the_next_one(tmp_path) -> None:
+    async with asyncio.timeout(TIME_S), Cluster(tmp_path, 1) as cluster:
+        node = cluster.node(1)
+        async with connect(cluster.servers) as client, client.producer() as producer:
+            await client.admin.create_topic("large", partitions=120)
+            await asyncio.gather(*(producer.send("large", b"kept", partition=number) for number in range(120)))
+        for hard, offline in ((200, range(20, 30)), (900, [0])):
+            await node.stop()
+            node.command = with_file_limit(hard)
+            await cluster.start()
+            assert (await metrics_of(node))["ottla_partitions_offline"] in offline
+        assert "limit of 200 open files" in node.log
+        async with connect(cluster.servers) as client, client.consumer("large", start="earliest") as consumer:
+            assert [record.value async for record in consumer.read_to_end()] == [b"kept"] * 120
