@@ -16,6 +16,7 @@ from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import LogError, StorageFailed
 from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.data_directory import NO_SPACE
+from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.admin import MAX_PLACES
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
 from ottla.raft.metadata.commands import (
@@ -113,9 +114,17 @@ class RunRegistration:
         self._parts.restore_ballast()
 
     def _returned_replicas(self) -> list[TopicIdPartition]:
-        """Return the replicas on disks that were missing in the last run. They may lack committed records."""
-        paths = {manager.path for manager in self._parts.logs.returned}
-        return [key for key, replica in self._parts.manager.replicas.items() if replica.log.directory.parent in paths]
+        """Return the replicas on disks that were missing in the last run. They may lack committed records.
+
+        If no directory is lost now, an unused log hides nothing: a start that was interrupted may have created it.
+        """
+        logs = self._parts.logs
+        paths = {manager.path for manager in logs.returned}
+        return [
+            key
+            for key, replica in self._parts.manager.replicas.items()
+            if replica.log.directory.parent in paths and (logs.lost or _was_used(replica.log))
+        ]
 
     def _sole_returned_replicas(self) -> list[TopicIdPartition]:
         """Return those of them that are a partition's only replica, if nobody has led it since its log was lost.
@@ -125,11 +134,10 @@ class RunRegistration:
         parts, found = self._parts, []
         for key in self._returned_replicas():
             state, stored = parts.machine.image.partition(*key), parts.manager.replicas[key].log
-            has_led = bool(stored.log_end_offset or stored.epochs.entries)  # unlike a log that replaced a lost one
             if state is None:
                 continue  # its topic was deleted meanwhile
             has_candidate = state.isr or state.elr or state.last_known_leader is not None
-            if has_led and state.replicas == (parts.node_id,) and not has_candidate:
+            if _was_used(stored) and state.replicas == (parts.node_id,) and not has_candidate:
                 found.append(key)
         return found
 
@@ -259,6 +267,11 @@ class RunRegistration:
                 with suppress(OSError):  # the next round tries again
                     logs.delete_stray(stray)
                     log.info("replica.files_deleted", path=str(stray.path))
+
+
+def _was_used(stored: PartitionLog) -> bool:
+    """Return whether a log has had records or has led, unlike one that was created in place of a lost one."""
+    return bool(stored.log_end_offset or stored.epochs.entries)
 
 
 def _decommissioned() -> NodeStopped:

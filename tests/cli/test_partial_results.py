@@ -1,15 +1,21 @@
 """Commands that see only a part of the cluster, or do only a part of their work, end with 1."""
 
 import asyncio
+import errno
+import sys
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.manage import partitions
+from ottla.cli.manage import dead_jobs, partitions
+from ottla.cli.progress import Bar
+from ottla.cli.records import consume
 from ottla.client import OttlaError, admin, connect
 from ottla.client.administration import group_views
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 
 
@@ -79,3 +85,36 @@ async def test_a_move_that_is_cancelled_is_not_done(servers: LocalCluster) -> No
         assert (await client.admin.move_partitions({("bills", 0): None})).changed == 1
         with pytest.raises(OttlaError, match="the move of bills-0 did not complete"):
             await partitions.until_moved(client, moves)
+
+
+@limited
+async def test_records_that_could_not_be_printed_fail_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    def write(data: bytes) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    printer = consume._Printer(bytes, None, Bar())
+    printer.print(b"tea")
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", SimpleNamespace(buffer=SimpleNamespace(write=write)))
+        await printer.flush_forever()
+    assert printer.full.is_set()
+    with pytest.raises(OSError, match="No space"):
+        printer.flush()
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [("NONE", 0), ("INVALID_RECORD_STATE", 0), ("OFFSET_OUT_OF_RANGE", 1), ("GROUP_ID_NOT_FOUND", 1)],
+)
+def test_dead_jobs_that_are_not_given_back_fail_the_command(
+    servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, error: str, code: int
+) -> None:
+    async def letters(*_: object) -> list[dead_jobs.Letter]:
+        return [dead_jobs.Letter(0, offset, 1, 1, 0, "", None) for offset in (0, 1)]
+
+    async def revive(*_: object) -> dict[tuple[int, int], ErrorCode]:
+        return {(0, 0): ErrorCode.NONE, (0, 1): ErrorCode[error]}
+
+    monkeypatch.setattr(dead_jobs, "_letters", letters)
+    monkeypatch.setattr("ottla.client.administration.queues.revive_jobs", revive)
+    assert run(["queue", "dead", "bills", "-g", "workers", "--retry", "-y", "--servers", servers.servers[0]]) == code
