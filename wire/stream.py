@@ -258,7 +258,7 @@ class Stream(asyncio.BufferedProtocol):
         """Called by the transport for a buffer to receive into."""
         reader = self._reader
         buffer = reader.scratch if reader.is_idle else reader.buffer()
-        if reader.memory is not None and reader.memory.is_tight and buffer is reader.scratch:
+        if reader.memory is not None and reader.memory.budget.is_tight and buffer is reader.scratch:
             return buffer[:TIGHT_READ_BYTES]
         return buffer
 
@@ -279,7 +279,7 @@ class Stream(asyncio.BufferedProtocol):
         self._guarded(reader.received, nbytes)
         # Not earlier, because a transport that does not read does not notice a lost peer.
         memory = reader.memory
-        backlog_bytes = TIGHT_READ_BYTES if memory is not None and memory.is_tight else BACKLOG_BYTES
+        backlog_bytes = TIGHT_READ_BYTES if memory is not None and memory.budget.is_tight else BACKLOG_BYTES
         if (reader.paused and reader.waiting_bytes >= backlog_bytes) or (memory is not None and memory.is_waiting):
             self._stop_reading()
 

@@ -83,11 +83,6 @@ class Reservation:
     def __exit__(self, *error: object) -> None:
         self.release()
 
-    @property
-    def is_tight(self) -> bool:
-        """Whether the budget is nearly used up."""
-        return self._budget.is_tight
-
     def reserve(self, size: int) -> bool:
         """Reserve ``size`` bytes in place of any earlier ones. Returns False if the caller must wait for them."""
         return self._reserve(size, self._on_granted)
@@ -228,6 +223,8 @@ class MemoryBudget:
 
     def response_bytes_max(self) -> int:
         """Return how many bytes of records the next response may have. A larger first batch is still sent."""
+        if (free := self._queue_bytes_max - self.used) >= SIZE_CLASSES[-1]:  # the fast path: no response is larger
+            return free
         free = min(self._queue_bytes_max - self.held_bytes("responses"), self._large_bytes_max - self.used)
         return free if free > RESPONSE_BYTES_MIN else RESPONSE_BYTES_MIN
 
@@ -374,18 +371,14 @@ def _is_large_response(reservation: Reservation) -> bool:
 class ArrivingMessage:
     """The reservation for the large message that a connection is receiving; see ``wire.message_memory``."""
 
-    __slots__ = ("_on_granted", "_reservation", "_transport", "is_waiting")
+    __slots__ = ("_on_granted", "_reservation", "_transport", "budget", "is_waiting")
 
     def __init__(self, budget: MemoryBudget, transport: asyncio.WriteTransport, on_granted: Callable[[], None]) -> None:
+        self.budget = budget
         self._reservation = budget.reservation("incomplete_requests", self._granted)
         self._transport = transport
         self._on_granted = on_granted
         self.is_waiting = False
-
-    @property
-    def is_tight(self) -> bool:
-        """Whether the budget is nearly used up."""
-        return self._reservation.is_tight
 
     def reserve(self, size: int) -> bool:
         """See MessageMemory.reserve."""

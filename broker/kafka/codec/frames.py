@@ -61,7 +61,7 @@ class FrameReader:
     def buffer(self) -> memoryview:
         """Return the buffer for the next bytes."""
         if not self._length:
-            is_tight = self.memory is not None and self.memory.is_tight and self._oversized is None
+            is_tight = self.memory is not None and self.memory.budget.is_tight and self._oversized is None
             return self._shared[:TIGHT_READ_BYTES] if is_tight else self._shared
         if self._filled == len(self._frame):
             # A new buffer, because the caller may still have a view of the old one, which therefore cannot be resized.
