@@ -72,6 +72,7 @@ class SchemaAccess:
         self._caller = caller
         self._ask = ask
         self._image = image
+        self._reads_some: bool | None = None  # since the last wait; finding out takes a look at all ACL entries
 
     async def answer(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
         """Answer a request. ``require`` applies the table of permissions. Raises Refused."""
@@ -187,6 +188,7 @@ class SchemaAccess:
     async def _list(self, request: SchemasRequest) -> list[Any]:
         """Return the list that the registry answers, which is empty for what does not exist. Raises _Unavailable."""
         response = await self._ask(request)
+        self._reads_some = None
         if not isinstance(response, SchemasResponse) or response.status >= 500:
             raise _Unavailable(response)
         return msgspec.json.decode(response.body, type=list) if response.status == 200 else []
@@ -196,7 +198,9 @@ class SchemaAccess:
     def _may_use(self, owner: Owner) -> bool:
         if self._topic_of(owner.subject) is not None:
             return self._owns(owner.subject)
-        return not owner.is_referenced and self._caller.is_allowed_with_any("read", "topic")
+        if self._reads_some is None:
+            self._reads_some = self._caller.is_allowed_with_any("read", "topic")
+        return self._reads_some and not owner.is_referenced
 
     def _owns(self, subject: str) -> bool:
         """Return whether the subject belongs to a topic that the caller may describe."""
