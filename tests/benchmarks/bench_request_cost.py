@@ -1,6 +1,6 @@
 """What one request costs a node, in function calls or in instructions, compared with another commit.
 
-    python -m tests.benchmarks.bench_request_cost COMMIT [--instructions] [--requests 500]
+    python -m tests.benchmarks.bench_request_cost COMMIT [--instructions] [--rounds 4]
 
 Unlike times, these counts hardly depend on the machine's load. One node has one partition, and its client has one
 request in flight: with replicas or more partitions, a fixed cost of each request would be a smaller share. Calls are
@@ -35,7 +35,7 @@ from tests.processes.harness import Cluster, NodeProcess
 
 ROOT = Path(__file__).parents[2]
 BATCHES = {"100 B": (1, 100), "64 KB": (64, 1000)}  # records, and the size of each
-WARM_UP = 100
+REQUESTS = 100  # of a round, and of the warm-up
 COUNTING_NODE = """
 import contextlib, os, signal, sys
 from ottla.cli import main
@@ -111,7 +111,7 @@ def cases(raw: Raw, sdk: Connection, topic: str, topic_id: str, batch: bytes) ->
     }
 
 
-async def measure(directory: Path, requests: int, instructions: bool) -> dict[str, float]:
+async def measure(directory: Path, rounds: int, instructions: bool) -> dict[str, float]:
     """Return the cost of a request in each case. ``directory`` has the code in ``ottla``."""
     costs = {}
     cluster = Cluster(directory, 1, "--set", "broker.session.timeout.ms=600000", kafka=True)
@@ -131,12 +131,15 @@ async def measure(directory: Path, requests: int, instructions: bool) -> dict[st
                     builder.append(None, b"x" * record_bytes, timestamp_ms=client.cluster.clock.now_ms())
                 topic_id = (await client.admin.describe_topic(topic)).topic_id
                 for name, send in cases(raw, sdk, topic, topic_id, bytes(builder.build())).items():
-                    for _ in range(WARM_UP):
+                    for _ in range(REQUESTS):
                         await send()
                     await counted(node, instructions)
-                    for _ in range(requests):
-                        await send()
-                    costs[f"{name}, {size}"] = await counted(node, instructions) / requests
+                    counts = []
+                    for _ in range(rounds):
+                        for _ in range(REQUESTS):
+                            await send()
+                        counts.append(await counted(node, instructions))
+                    costs[f"{name}, {size}"] = min(counts) / REQUESTS  # with the least of the node's periodic work
         await sdk.close()
     return costs
 
@@ -145,15 +148,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit")
     parser.add_argument("--instructions", action="store_true")
-    parser.add_argument("--requests", type=int, default=500)
+    parser.add_argument("--rounds", type=int, default=4)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as old, tempfile.TemporaryDirectory() as new:
         archive = subprocess.check_output(["git", "archive", "--prefix=ottla/", options.commit], cwd=ROOT)
         subprocess.run(["tar", "-x", "-C", old], input=archive, check=True)
         Path(new, "ottla").symlink_to(ROOT)
-        before, after = (
-            asyncio.run(measure(Path(code), options.requests, options.instructions)) for code in (old, new)
-        )
+        before, after = (asyncio.run(measure(Path(code), options.rounds, options.instructions)) for code in (old, new))
     print(f"| {'instructions' if options.instructions else 'calls'} per request | {options.commit} | now | change |")
     for name, cost in before.items():
         print(f"| {name} | {cost:,.0f} | {after[name]:,.0f} | {100 * (after[name] / cost - 1):+.1f} % |")
