@@ -178,7 +178,9 @@ async def _receive(memory: RequestMemory, bytes_max: int, reservations: ExitStac
             held.append(reservations.enter_context(memory.budget.reservation("incomplete_requests")))
             await memory.reserve(reserved, held[-1])
             held[-1].depend_on(request.transport)
-        if not (chunk := await request.content.read(min(reserved, CHUNK_BYTES))):
+        with waiting_as("queue"):  # a slow upload is no wait for replicas
+            chunk = await request.content.read(min(reserved, CHUNK_BYTES))
+        if not chunk:
             break
         chunks.append(chunk)
         _check_size(size := size + len(chunk), bytes_max)
