@@ -429,7 +429,8 @@ def simulate(
     cluster = SimulatedCluster(loop, seed, brokers, settings, observers=observers, kafka=kafka, secured=secured)
     result, error = None, None
     collecting = gc.isenabled()
-    gc.collect()
+    with _deaf():  # an earlier outcome may have kept its nodes until now
+        gc.collect()
     gc.disable()  # a collection runs finalizers at moments that no seed decides
     try:
         with simulated_world(loop, seed, cluster.skew_of):
