@@ -15,7 +15,6 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from hypothesis import is_hypothesis_test
 
 TESTS = Path(__file__).parent
 TIERS = ("unit", "integration", "real_system", "nightly")
@@ -71,7 +70,7 @@ def _is_beyond_by_day(item: pytest.Function, seen: dict[tuple[object, ...], list
 def _is_unit_test(item: pytest.Function) -> bool:
     if any(map(item.get_closest_marker, ("processes", "integration", "by_day"))) or "seed" in _parameters(item):
         return False
-    if is_hypothesis_test(item.obj) or "ottla_cluster" in item.fixturenames:
+    if getattr(item.obj, "is_hypothesis_test", False) or "ottla_cluster" in item.fixturenames:
         return False
     return _is_unit_module(item.module)
 

@@ -308,7 +308,8 @@ def _list_offsets(pair, topic, start, request):
         pair.compare("search by time that Kafka misses", request, ours, theirs)
         records = _records(pair.kafka, 12, topic, start, EVERYTHING)
         first = next((each[:2] for each in records if (each[1] or 0) >= asked["timestamp"]), None)
-        ours, theirs = (ours["offset"], ours["timestamp"]), first
+        is_marker = ours["timestamp"] < time.time() * 1000
+        ours, theirs = (ours["offset"], None if is_marker else ours["timestamp"]), first
     elif 0 < theirs["timestamp"] < time.time() * 1000:
         ours["timestamp"] = theirs["timestamp"] = "a marker's time"
     pair.compare("list offsets", (version, start, request), ours, theirs)
