@@ -6,7 +6,7 @@ schema, or one whose schema refers to it, also through others. A hidden id looks
 
 | owner | who may use it |
 |---|---|
-| ``TOPIC-value``, ``TOPIC-key``, or ``TOPIC-RECORD`` of a topic that exists | whoever may describe the topic |
+| ``TOPIC-value``, ``TOPIC-key``, ``TOPIC-RECORD`` of an existing topic | whoever may describe it, or ``dlq.TOPIC`` |
 | any other subject to which no schema refers | whoever may read some topic |
 | all | whoever may describe ``__schemas`` |
 
@@ -39,6 +39,7 @@ from ottla.raft.metadata.levels import level_to_use
 
 from ...replication.replica import Refused
 from ...security.caller import Caller
+from ..queues.new_queues import DEAD_LETTERS
 from .permissions import schema_topic
 
 LEVEL = 3
@@ -196,8 +197,9 @@ class SchemaAccess:
     # --- permissions -------------------------------------------------------------------------------------------------
 
     def _may_use(self, owner: Owner) -> bool:
-        if self._topic_of(owner.subject) is not None:
-            return self._owns(owner.subject)
+        if (topic := self._topic_of(owner.subject)) is not None:
+            dead_letters = DEAD_LETTERS + topic
+            return self._describes(topic) or (dead_letters in self._image().topics and self._describes(dead_letters))
         if self._reads_some is None:
             self._reads_some = self._caller.is_allowed_with_any("read", "topic")
         return self._reads_some and not owner.is_referenced

@@ -246,7 +246,7 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
         assert (status, next(iter(json.loads(answer).values()))) == (200, [])
     elif path == "/associations{rest}" and method in ("GET", "POST"):
         assert status == (200 if method == "GET" else 404), "serializers ask here first, and there is nothing"
-    elif path.startswith("/v1/transactions/{id}"):
+    elif path == "/v1/transactions/{id}":
         assert status == 404, "it looks like one that never was"
     else:
         assert status == 403, answer

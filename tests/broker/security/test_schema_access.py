@@ -39,6 +39,7 @@ GRANTS = {
     "nobody": (),
     "reader": ("read", "topic:orders"),
     "writer": ("write", "topic:orders"),
+    "repairer": ("read", "topic:dlq.orders"),
     "hr": ("read", "topic:layoffs"),
     "registrar": ("describe", "topic:__schemas"),
 }
@@ -47,6 +48,7 @@ VISIBLE = {
     "nobody": set(),
     "reader": {*OF_ORDERS, "Click"},
     "writer": OF_ORDERS,
+    "repairer": {*OF_ORDERS, "Click"},
     "hr": {"Currency", "Money", "Salary", "layoffs-value", "layoffs-key", "orders-key", "layoffs-Notice", "Click"},
     "registrar": set(SUBJECTS),
 }
@@ -81,7 +83,7 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     file.write_text("0123456789abcdef0123456789abcdef\n")
     with cluster(secret_file=str(file)) as servers:
         with sync.connect(servers) as client:
-            for topic in ("orders", "layoffs", "clicks"):
+            for topic in ("orders", "layoffs", "clicks", "dlq.orders"):
                 client.admin.create_topic(topic, partitions=1)
             for user in ("admin", *GRANTS):
                 client.admin.add_user(user, "long secret", is_super=user == "admin")
