@@ -101,6 +101,8 @@ class StorageFull(LogError):
 
     ADVICE = "free some space"
     """The end of the message. By it, producers tell a full disk from a failed one, which has the same error code."""
+    FILES_ADVICE = "Raise the hard limit (ulimit -Hn, or LimitNOFILE of systemd), and restart the node"
+    """The same at the limit of open files."""
 
     code = "KAFKA_STORAGE_ERROR"
 

@@ -9,6 +9,9 @@ from .message import Int32, Many, Message, Name
 
 ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
 
+NO_REPLICA = "has no replica on this broker"
+"""The end of the message of a NOT_LEADER_OR_FOLLOWER that comes before the append, as for a new partition."""
+
 
 class ProducePartition(Message):
     """One record batch of ``size`` bytes for one partition."""

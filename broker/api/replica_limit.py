@@ -30,4 +30,4 @@ def check_replica_limit(manager: ReplicaManager, files: FileBudget, body: Body, 
     if count > free:
         files.note_refusal("topic")
         why = f"node {local} would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
-        raise Refused(ErrorCode.POLICY_VIOLATION, f"{why}. {HINT}")
+        raise Refused(ErrorCode.POLICY_VIOLATION, f"{why}. {HINT}.")

@@ -24,6 +24,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import SystemStorage
+from ottla.log.errors import StorageFull
 
 log = structlog.get_logger(__name__)
 
@@ -35,7 +36,7 @@ OPERATOR_FILES = 8
 FILES_PER_USER = 64
 """A node connects to the other nodes separately for each user of its HTTP API. This leaves room for that."""
 LOG_INTERVAL_S = 60.0
-HINT = "Raise the hard limit (ulimit -Hn, or LimitNOFILE of systemd), and restart the node."
+HINT = StorageFull.FILES_ADVICE
 
 
 def raise_file_limit() -> int:

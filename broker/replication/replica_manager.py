@@ -34,6 +34,7 @@ from ottla.log.model import (
 from ottla.log.partition.data_directory import NO_FILES, NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.produce import NO_REPLICA
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
 
 from ..concurrency.background_tasks import BackgroundTasks, OnBug
@@ -138,7 +139,7 @@ class ReplicaManager:
         key = TopicIdPartition(topic_id, partition)
         if key in self.offline:
             raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, str(self.offline[key]))
-        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{partition} has no replica on this broker")
+        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{partition} {NO_REPLICA}")
 
     def leader_of(self, topic_id: TopicId, partition: int) -> tuple[BrokerId | None, LeaderEpoch | None]:
         """Return the partition's leader and leader epoch in the newest image, as a hint for clients."""

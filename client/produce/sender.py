@@ -11,6 +11,7 @@ from collections.abc import Callable
 from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerId, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.produce import NO_REPLICA
 from ottla.protocol.records import (
     ACKS_NONE,
     ErrorResponse,
@@ -360,14 +361,17 @@ class Sender:
         pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.chance)
         until_s = self._cluster.clock.monotonic() + pause_s
         self._note_problem(batch, f"{error.stable_code}: {message.rstrip('.') or error.name}")
-        is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith(StorageFull.ADVICE)
+        is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith(
+            (StorageFull.ADVICE, StorageFull.FILES_ADVICE)
+        )
         if is_full and not self._wait_for_space and not batch.maybe_stored:
             message = f"{message}. The record was not stored."
         elif error in _GAP:
             if accumulator.refused_for_gap(batch, until_s=until_s):
                 return
         elif error.retriable:
-            accumulator.retry(batch, maybe_stored=error not in _NEVER_STORED and not is_full, until_s=until_s)
+            is_refused = error in _NEVER_STORED or is_full or message.endswith(NO_REPLICA)
+            accumulator.retry(batch, maybe_stored=not is_refused, until_s=until_s)
             return
         if accumulator.give_up(batch):
             self._on_failed(batch, error_for(error, f"{self._shown(batch.target)}: {message or error.name}"))

@@ -85,7 +85,7 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
         await admin.create_topic(SINK, partitions=50, config={"segment.bytes": MB})
         with pytest.raises(OttlaError, match="limit of 256 open files"):
             await admin.grow_topic(SINK, 200)
-        async with client.producer(delivery_timeout_s=5) as producer, contextlib.AsyncExitStack() as clients:
+        async with client.producer(wait_for_space=False) as producer, contextlib.AsyncExitStack() as clients:
             await producer.send(SINK, b"first", partition=0)
             served = Counter()
             for _ in range(300):
@@ -105,7 +105,7 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
                     await producer.send(SINK, bytes(600_000), partition=0)
                     served["segments"] += 1
 
-            with pytest.raises(OttlaError, match="limit of 256 open files"):
+            with pytest.raises(OttlaError, match=r"limit of 256 open files.*was not stored"):
                 await fill()
             assert served["segments"] >= 8
             await producer.send(SINK, b"into a segment that exists", partition=1)
