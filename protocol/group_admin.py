@@ -121,6 +121,7 @@ class ListGroupsResponse(Message, tag="list_groups"):
 
     error: ErrorCode
     groups: tuple[ListedGroup, ...] = ()
+    leaderless: tuple[tuple[int, BrokerId], ...] = ()  # partitions of __consumer_offsets, each with its first replica
 
 
 class DescribeGroupsRequest(Message, tag="describe_groups"):

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from ottla.log.model import ProducerId
+from ottla.log.model import BrokerId, ProducerId
 
 from .error_codes import ErrorCode
 from .message import Int32, Many, Message, Name
@@ -88,6 +88,7 @@ class ListTransactionsResponse(Message, tag="list_transactions"):
 
     error: ErrorCode
     transactions: tuple[ListedTransaction, ...] = ()
+    leaderless: tuple[tuple[int, BrokerId], ...] = ()  # partitions of __transaction_state, each with its first replica
 
 
 TransactionRequest = InitTransactionsRequest | AddToTransactionRequest | EndTransactionRequest

@@ -58,6 +58,7 @@ from ..group.consumer_state import ConsumerGroupState
 from ..group.consumer_target import assignor_of
 from ..group.coordinator import GroupCoordinator, why_illegal_id
 from ..group.hosted import HostedShard
+from ..group.internal_topic import INTERNAL_TOPIC, leaderless
 from ..group.outcome import GroupRefused, Outcome
 from ..group.progress import GroupProgress, progress_of
 from ..group.refusals import DirectRequest, refusal
@@ -269,7 +270,11 @@ class GroupsApi:
         ]
         loading = any(not shard.loaded for shard in shards)
         error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if loading else ErrorCode.NONE
-        return ListGroupsResponse(error, tuple(sorted(groups, key=lambda group: group.group_id)))
+        return ListGroupsResponse(
+            error,
+            tuple(sorted(groups, key=lambda group: group.group_id)),
+            leaderless(self._manager.image, INTERNAL_TOPIC),
+        )
 
     def _described(self, group_id: str, describe: Callable[[HostedShard, str], T], failed: Callable[..., T]) -> T:
         try:

@@ -34,7 +34,7 @@ from ..control.transaction_messages import (
     WriteMarkers,
 )
 from ..group.coordinator import GroupCoordinator
-from ..group.internal_topic import INTERNAL_TOPIC
+from ..group.internal_topic import INTERNAL_TOPIC, leaderless
 from ..replication.replica import Refused, Replica
 from ..replication.replica_manager import ReplicaManager
 from ..txn.coordinator import TransactionCoordinator
@@ -86,7 +86,11 @@ class TransactionsApi:
             for name, transaction in shard.state.transactions.items()
         ]
         error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if loading else ErrorCode.NONE
-        return ListTransactionsResponse(error, tuple(sorted(found, key=lambda listed: listed.transactional_id)))
+        return ListTransactionsResponse(
+            error,
+            tuple(sorted(found, key=lambda listed: listed.transactional_id)),
+            leaderless(self._manager.image, "__transaction_state"),
+        )
 
     async def answer_hanging(self, request: HangingRequest) -> HangingResponse:
         """List or abort hanging transactions. Raises Refused."""

@@ -1,6 +1,8 @@
 """The internal topic `__consumer_offsets`."""
 
+from ottla.log.model import BrokerId
 from ottla.protocol.groups import INTERNAL_TOPICS
+from ottla.raft.metadata.image import MetadataImage
 
 INTERNAL_TOPIC = "__consumer_offsets"
 
@@ -14,3 +16,9 @@ CONFIGS = {
 def is_internal(topic: str) -> bool:
     """Return whether clients may only read this topic."""
     return topic in INTERNAL_TOPICS
+
+
+def leaderless(image: MetadataImage, topic: str) -> tuple[tuple[int, BrokerId], ...]:
+    """Return the partitions of an internal topic that no coordinator serves, each with its first replica."""
+    partitions = image.topics[topic].partitions if topic in image.topics else ()
+    return tuple((number, state.replicas[0]) for number, state in enumerate(partitions) if state.leader is None)

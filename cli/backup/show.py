@@ -6,6 +6,7 @@ from typing import Any
 
 from ottla.protocol.group_fields import INTERNAL_TOPICS
 
+from ..incomplete import incomplete, some_of
 from ..output import Output, counted, show_bytes, show_rows, talk
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..progress import progress
@@ -19,7 +20,7 @@ AT_ONCE = 4
 
 
 async def list_backups(place: Place, output: Output) -> None:
-    """Print a row for each backup, the oldest first."""
+    """Print a row for each backup, the oldest first. If one is damaged, OttlaError is raised last."""
     rows = []
     for name in await names_of(place):
         try:
@@ -32,6 +33,8 @@ async def list_backups(place: Place, output: Output) -> None:
             return
         rows = [{**row, "size": None if row["size"] is None else show_bytes(row["size"])} for row in rows]
     show_rows(rows, COLUMNS, output, ("problem", "cluster"))
+    if damaged := [row["name"] for row in rows if row["problem"]]:
+        raise incomplete(f"the manifest of {some_of(damaged)} cannot be read.")
 
 
 def _row(name: str, backup: Backup) -> dict[str, Any]:

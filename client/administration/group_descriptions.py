@@ -1,6 +1,6 @@
 """Descriptions of consumer groups, as objects and as JSON documents. The command line and HTTP share the documents."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -165,3 +165,8 @@ def _partition_document(partition: GroupPartition) -> dict[str, Any]:
         "metadata": partition.metadata,
         "pending": partition.pending,
     }
+
+
+def without_coordinator(topic: str, leaderless: Iterable[tuple[int, BrokerId]]) -> dict[BrokerId, str]:
+    """Return why a list lacks what these partitions of an internal topic store, by their first replica."""
+    return {broker: f"there is no leader of {topic}-{number}." for number, broker in leaderless}

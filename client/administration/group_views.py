@@ -38,7 +38,7 @@ from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets
 from ..errors import OttlaError, RequestFailed, TopicNotFound, error_for
-from .group_descriptions import GroupDescription, GroupList, GroupMember, GroupPartition, Place
+from .group_descriptions import GroupDescription, GroupList, GroupMember, GroupPartition, Place, without_coordinator
 from .group_requests import ask, check_answer
 from .share_groups import describe_share_group
 
@@ -65,11 +65,11 @@ class GroupViews:
         brokers = [broker.broker_id for broker in self._cluster.brokers.values() if not broker.fenced]
         answers = await asyncio.gather(*(self._list(broker) for broker in brokers))
         groups = sorted((group for found, _ in answers for group in found), key=lambda group: group.group_id)
-        problems = {broker: problem for broker, (_, problem) in zip(brokers, answers, strict=True) if problem}
+        problems = {broker: problem for _, some in answers for broker, problem in some.items()}
         return GroupList(tuple(groups), problems)
 
-    async def _list(self, broker: BrokerId) -> tuple[tuple[ListedGroup, ...], str]:
-        """Return a broker's groups, and the reason if some are missing."""
+    async def _list(self, broker: BrokerId) -> tuple[tuple[ListedGroup, ...], dict[BrokerId, str]]:
+        """Return a broker's groups, and by broker the reasons why some are missing."""
         attempt, deadline_s = 0, self._cluster.clock.monotonic() + LIST_TIMEOUT_S
         while True:
             try:
@@ -78,12 +78,12 @@ class GroupViews:
                 if isinstance(response, ErrorResponse):
                     raise error_for(response.error, response.message)
             except OttlaError as error:
-                return (), str(error)
+                return (), {broker: str(error)}
             assert isinstance(response, ListGroupsResponse)
             if response.error is ErrorCode.NONE:
-                return response.groups, ""
+                return response.groups, without_coordinator("__consumer_offsets", response.leaderless)
             if self._cluster.clock.monotonic() > deadline_s:
-                return response.groups, "it is still loading its groups."
+                return response.groups, {broker: "it is still loading its groups."}
             await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
             attempt += 1
 

@@ -10,6 +10,7 @@ from ottla.protocol.transactions import ListedTransaction, ListTransactionsReque
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from .configs import TIMEOUT_S, refusal
+from .group_descriptions import without_coordinator
 
 
 class TransactionList(NamedTuple):
@@ -25,17 +26,20 @@ async def list_transactions(cluster: Cluster) -> TransactionList:
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     answers = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
     found = sorted((each for some, _ in answers for each in some), key=lambda each: each.transactional_id)
-    problems = {broker: problem for broker, (_, problem) in zip(brokers, answers, strict=True) if problem}
+    problems = {broker: problem for _, some in answers for broker, problem in some.items()}
     return TransactionList(tuple(found), problems)
 
 
-async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[ListedTransaction, ...], str]:
-    """Return a broker's transactions, and the reason if some are missing."""
+async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[ListedTransaction, ...], dict[BrokerId, str]]:
+    """Return a broker's transactions, and by broker the reasons why some are missing."""
     try:
         connection = await cluster.connection(broker, "main")
         response = (await connection.request(ListTransactionsRequest(), timeout_s=TIMEOUT_S)).message
     except OttlaError as error:
-        return (), str(error)
+        return (), {broker: str(error)}
     if not isinstance(response, ListTransactionsResponse):
-        return (), str(refusal(response))
-    return response.transactions, "" if response.error is ErrorCode.NONE else "it is still loading its transactions."
+        return (), {broker: str(refusal(response))}
+    problems = without_coordinator("__transaction_state", response.leaderless)
+    if response.error is not ErrorCode.NONE:
+        problems[broker] = "it is still loading its transactions."
+    return response.transactions, problems

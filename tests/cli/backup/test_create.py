@@ -116,7 +116,7 @@ def test_a_damaged_manifest_is_no_backup(
     manifest.write_text(manifest.read_text().replace("0.1.0", "0.9.0"))
     assert run(["backup", "verify", str(tmp_path), "--backup", name]) == 1
     assert "its content does not fit its name" in capsys.readouterr().out
-    assert run(["backup", "ls", str(tmp_path)]) == 0
+    assert run(["backup", "ls", str(tmp_path)]) == 1
     assert "does not fit" in capsys.readouterr().out
 
 
