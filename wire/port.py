@@ -16,8 +16,12 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 
 from .tls_transport import TlsTransport, handshake, linger
+from .traffic import traffic_of
 
 HANDSHAKE = b"\x16"
 HEADER_BYTES = 5
@@ -26,6 +30,10 @@ HELLO_BYTES_MAX = 16 << 10
 BACKLOG = 1024
 ACCEPTED_AT_ONCE = 16
 HANDSHAKES_AT_ONCE = 16
+UNPROVED_MAX = 12
+"""When clients have all their files, so many further connections may be open, because they could be those of nodes."""
+PROOF_S = 0.5
+"""One that has sent something gets so long before it is closed for the next one, which waits in the system."""
 ALERT_S = 1.0
 """How long a client may take to read why its handshake has failed."""
 RETRY_S = 1.0
@@ -38,15 +46,16 @@ class PortLimits:
     refusal = b""
     """The bytes that a connection gets before it is closed for lack of file descriptors."""
 
-    def is_short_of_files(self, descriptor: int, opening: int) -> bool:
-        """Return whether the process must keep the descriptor of a new connection for other work.
-
-        ``opening`` is the number of connections that have no protocol yet.
-        """
+    def is_short_of_files(self, descriptor: int) -> bool:
+        """Return whether clients must not keep a connection with this descriptor."""
         return False
 
-    def close_unused(self) -> bool:
-        """Close a connection that matters less than a new one. Returns False if there is none."""
+    def may_be_of_node(self, descriptor: int) -> bool:
+        """Return whether such a connection is accepted nevertheless, until it shows who has opened it."""
+        return False
+
+    def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
+        """Return whether another node has proved that this connection is its own."""
         return False
 
     def refused(self) -> None:
@@ -54,6 +63,15 @@ class PortLimits:
 
     def count(self, change: int, *, has_tls: bool) -> None:
         """Note that a connection was opened (1) or closed (-1)."""
+
+
+@dataclass(slots=True)
+class _Unproved:
+    """A connection that may stay only if it is a node's. ``close`` ends it in its present state, if possible."""
+
+    close: Callable[[], object] | None
+    accepted_s: float
+    transport: asyncio.BaseTransport | None = None
 
 
 class _CountedSocket(socket.socket):
@@ -103,7 +121,8 @@ class Port:
         self._wanted: dict[socket.socket, int] = {}  # bytes without which the loop does not wake up for them
         self._hellos: deque[socket.socket] = deque()  # wait for their turn
         self._handshakes = asyncio.Semaphore(HANDSHAKES_AT_ONCE)
-        self._opening: dict[asyncio.Task[None], None] = {}
+        self._unproved: dict[socket.socket, _Unproved] = {}  # oldest first
+        self._opening: dict[asyncio.Task[None], bool] = {}  # whether they use TLS
 
     async def open(self, host: str, port: int) -> int:
         """Start to listen. Returns the port, which the system chooses if ``port`` is 0. Raises OSError."""
@@ -158,23 +177,52 @@ class Port:
     # --- new connections ---------------------------------------------------------------------------------------------
 
     def _accept(self, listening: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
         for _ in range(ACCEPTED_AT_ONCE):
+            if len(self._unproved) >= UNPROVED_MAX and not self._close_unproved():
+                self._pause(listening, PROOF_S / 50)
+                return
             try:
                 sock, _ = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError:
-                loop.remove_reader(listening)
-                loop.call_later(RETRY_S, self._accept_again, listening)
+                self._pause(listening, RETRY_S)
                 return
             sock.setblocking(False)
-            if self._limits.is_short_of_files(
-                sock.fileno(), len(self._silent) + len(self._hellos) + len(self._opening)
-            ):
-                self._replace_or_refuse(sock)
+            if not self._limits.is_short_of_files(sock.fileno()):
+                self._admit(sock)
+            elif self._limits.may_be_of_node(sock.fileno()):
+                self._unproved[sock] = _Unproved(partial(self._drop, sock), asyncio.get_running_loop().time())
+                self._admit(sock)
                 return  # a closed transport frees its descriptor in the next pass of the event loop
-            self._admit(sock)
+            else:
+                self._limits.refused()
+                with sock, suppress(OSError):
+                    sock.send(self._limits.refusal)
+                    sock.recv(HELLO_BYTES_MAX)  # unread bytes would reset the connection
+
+    def _pause(self, listening: socket.socket, seconds: float) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(listening)
+        loop.call_later(seconds, self._accept_again, listening)
+
+    def _close_unproved(self) -> bool:
+        """Make room for another unproved connection. Returns False if all may still be those of nodes."""
+        for sock, each in list(self._unproved.items()):
+            if each.transport is not None and self._limits.is_of_node(each.transport):
+                del self._unproved[sock]
+        if len(self._unproved) < UNPROVED_MAX:
+            return True
+        old_s = asyncio.get_running_loop().time() - PROOF_S
+        for sock, each in self._unproved.items():
+            traffic = None if each.transport is None else traffic_of(each.transport)
+            is_silent = sock in self._silent or (traffic is not None and not traffic.received)
+            if each.close is not None and (is_silent or each.accepted_s < old_s):
+                del self._unproved[sock]
+                each.close()
+                self._limits.refused()
+                return True
+        return False
 
     def _admit(self, sock: socket.socket) -> None:
         if self._context() is None:
@@ -185,18 +233,6 @@ class Port:
         loop = asyncio.get_running_loop()
         self._silent[sock] = loop.call_later(self._first_s, self._drop, sock)
         loop.add_reader(sock, self._look, sock)
-
-    def _replace_or_refuse(self, sock: socket.socket) -> None:
-        """Keep a connection only if an unused one can be closed for it."""
-        self._limits.refused()
-        if self._silent:
-            self._drop(next(iter(self._silent)))
-        elif not self._limits.close_unused():
-            with sock, suppress(OSError):
-                sock.send(self._limits.refusal)
-                sock.recv(HELLO_BYTES_MAX)  # unread bytes would reset the connection
-            return
-        self._admit(sock)
 
     def _accept_again(self, listening: socket.socket) -> None:
         if listening in self._listening:
@@ -248,19 +284,32 @@ class Port:
 
     def _drop(self, sock: socket.socket) -> None:
         self._forget(sock)
+        self._unproved.pop(sock, None)
         sock.close()
 
     def _begin(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
+        if sock.fileno() < 0:  # it was closed while it waited for its turn
+            return
+        # Only handshakes are cancelled. uvloop would close a plain connection without telling its protocol.
         if len(self._opening) >= self._waiting_max:
-            next(iter(self._opening)).cancel()
+            for oldest in islice((task for task, has_tls in self._opening.items() if has_tls), 1):
+                oldest.cancel()
         task = asyncio.get_running_loop().create_task(self._open(sock, context))
-        self._opening[task] = None
+        self._opening[task] = context is not None
+        if sock in self._unproved:
+            self._unproved[sock].close = None if context is None else task.cancel
         task.add_done_callback(lambda done: self._opened(done, sock))
 
     def _opened(self, task: asyncio.Task[None], sock: socket.socket) -> None:
         del self._opening[task]
         if task.cancelled():
             sock.close()
+        if sock in self._unproved and self._unproved[sock].transport is None:
+            del self._unproved[sock]
+
+    def _note_transport(self, sock: socket.socket, transport: asyncio.Transport) -> None:
+        if (unproved := self._unproved.get(sock)) is not None:
+            unproved.transport, unproved.close = transport, transport.abort
 
     async def _open(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
         """Leave a connection to its protocol, after the handshake if it uses TLS."""
@@ -276,9 +325,10 @@ class Port:
         if context is None:
             counted = _CountedSocket(fileno=sock.detach())
             counted.setblocking(False)
-            counted.on_closed = self._count(has_tls=False)
+            counted.on_closed = self._count(sock, has_tls=False)
             try:
-                await loop.connect_accepted_socket(self._protocol, counted)
+                transport, _ = await loop.connect_accepted_socket(self._protocol, counted)
+                self._note_transport(sock, transport)
             except OSError:
                 counted.close()
             return
@@ -290,7 +340,7 @@ class Port:
             secured = on_failure.enter_context(
                 context.wrap_socket(sock, server_side=True, do_handshake_on_connect=False)
             )
-            on_closed = on_failure.callback(self._count(has_tls=True))
+            on_closed = on_failure.callback(self._count(sock, has_tls=True))
             try:
                 async with asyncio.timeout(self._first_s):
                     await handshake(secured, self._handshakes)
@@ -298,10 +348,15 @@ class Port:
                 self._on_failed(host, error)
                 await linger(secured, ALERT_S)
                 return
-            TlsTransport(secured, self._protocol(), on_closed)
+            self._note_transport(sock, TlsTransport(secured, self._protocol(), on_closed))
             on_failure.pop_all()
 
-    def _count(self, *, has_tls: bool) -> Callable[[], None]:
+    def _count(self, sock: socket.socket, *, has_tls: bool) -> Callable[[], None]:
         """Count a connection. Returns the function that reports its end."""
         self._limits.count(1, has_tls=has_tls)
-        return lambda: self._limits.count(-1, has_tls=has_tls)
+
+        def closed() -> None:
+            self._unproved.pop(sock, None)
+            self._limits.count(-1, has_tls=has_tls)
+
+        return closed

@@ -22,7 +22,7 @@ class ClientPortLimits(PortLimits):
     def __init__(self, budgets: Budgets) -> None:
         self._budgets = budgets
 
-    def is_short_of_files(self, descriptor: int, opening: int) -> bool:
+    def is_short_of_files(self, descriptor: int) -> bool:
         """See PortLimits."""
         return descriptor >= self._budgets.files.clients_end
 

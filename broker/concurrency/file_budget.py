@@ -29,7 +29,7 @@ from ottla.log.errors import StorageFull
 log = structlog.get_logger(__name__)
 
 LIMIT_MAX = 1 << 20
-LAST_FILES = 8
+LAST_FILES = 16
 """No connection gets these, not even one of another node."""
 OPERATOR_FILES = 8
 """HTTP clients may use so many more files than Kafka clients, so that an operator's requests are served."""

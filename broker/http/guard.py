@@ -26,8 +26,6 @@ RESERVED_FOR_NODES = 64
 nodes that have proved the secret do not count."""
 MAKING_ROOM = 16
 """So many waiting connections are closed at once, because looking for them takes a millisecond."""
-WAITING_WITHOUT_FILES = 12
-"""When clients have all their files, so many connections may still wait, because they could be those of nodes."""
 WITHOUT_A_PLACE = ("/internal/", "/health/")
 """Requests that need no place among the clients: a crowd of these must neither stop the quorum nor end the node."""
 TURNED_AWAY_S = 1.0
@@ -88,21 +86,15 @@ class Guard:
         _abort(protocol)
 
     def _make_room(self) -> bool:
-        """Return whether there is room for another connection. If necessary, close some that wait."""
-        connections = self._forget_closed()
-        return len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES or self.close_waiting()
-
-    def waiting(self) -> list[asyncio.BaseProtocol]:
-        """Return the connections that belong neither to a client nor to a node, the oldest first."""
-        return [each for each in self._forget_closed() if each not in self._clients and each not in self._nodes]
-
-    def close_waiting(self) -> bool:
-        """Close some connections that wait. Returns False if there are none.
+        """Return whether there is room for another connection. If necessary, close some that wait.
 
         They are the oldest ones of the address that has the most. So a stranger who opens many disturbs no node at
         another address, and a node at the same address has the time for its proof.
         """
-        waiting = {each: _host(each) for each in self.waiting()}
+        connections = self._forget_closed()
+        if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
+            return True
+        waiting = {each: _host(each) for each in connections if each not in self._clients and each not in self._nodes}
         if not waiting:
             return False
         [(crowded, count)] = Counter(waiting.values()).most_common(1)
@@ -134,6 +126,10 @@ class Guard:
         self._nodes.add(protocol)
         self._limit_known()
 
+    def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
+        """Return whether the other side of this connection has proved that it is a node."""
+        return any(getattr(each, "transport", None) is transport for each in self._nodes)
+
     def refuse(self, request: web.Request) -> web.Response | None:
         """Return the error for a client that must not have another connection, or None."""
         protocol = request.protocol
@@ -162,15 +158,17 @@ class GuardedPortLimits(ClientPortLimits):
         self._guard = guard
         self.refusal = _refusal(budgets.files.reason)
 
-    def is_short_of_files(self, descriptor: int, opening: int) -> bool:
+    def is_short_of_files(self, descriptor: int) -> bool:
         """See PortLimits."""
-        if descriptor < self._files.clients_end + OPERATOR_FILES or (guard := self._guard()) is None:
-            return False
-        return descriptor >= self._files.limit - LAST_FILES or opening + len(guard.waiting()) >= WAITING_WITHOUT_FILES
+        return descriptor >= self._files.clients_end + OPERATOR_FILES
 
-    def close_unused(self) -> bool:
+    def may_be_of_node(self, descriptor: int) -> bool:
         """See PortLimits."""
-        return (guard := self._guard()) is not None and guard.close_waiting()
+        return descriptor < self._files.limit - LAST_FILES
+
+    def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
+        """See PortLimits."""
+        return (guard := self._guard()) is not None and guard.is_of_node(transport)
 
 
 def _descriptor(request: web.Request) -> int:

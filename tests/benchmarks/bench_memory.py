@@ -7,6 +7,8 @@ with and without TLS. An ordinary producer writes meanwhile. ``--files 256`` lim
 
 import argparse
 import asyncio
+import json
+import logging
 import resource
 import ssl
 import statistics
@@ -34,6 +36,7 @@ async def main() -> int:
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
     parser.add_argument("--only", choices=("slow", "fast", "tls", "plain"))
     options = parser.parse_args()
+    logging.getLogger("asyncio").setLevel(logging.ERROR)  # clients write to connections that the node has closed
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     with tempfile.TemporaryDirectory(prefix="ottla-bench-") as directory:
@@ -57,14 +60,18 @@ async def main() -> int:
             async with crowd.running(clients):
                 await witness.write_until(lambda: time.monotonic() > until_s)
             await asyncio.sleep(options.rest)
+            assert node.running, node.log[-3000:]
             peak, after = status_bytes(node, "VmHWM"), node.rss_bytes()
             lost, elections = await witness.lost(crowd), node.describe()["quorum_term"] - term
-            warnings = sorted(
-                {line.split('"event": "')[-1].split('"')[0] for line in node.log.splitlines() if '"info"' not in line}
-            )
+            logged = [json.loads(line) for line in node.log.splitlines() if line.startswith("{")]
     for (kind, result), count in sorted(crowd.results.items()):
         print(f"{kind:<24}{result:<20}{count:>7}")
-    print("the node logged:", *warnings)
+    print("the node's warnings:", *sorted({each["event"] for each in logged if each["level"] == "warning"}))
+    errors = [each for each in logged if each["level"] == "error"]
+    print(
+        f"the node's errors: {len(errors)}",
+        *{f"\n{each['event']} {each.get('exception', '')[-700:]}" for each in errors},
+    )
     ratio = (peak - idle) / Settings().inflight_bytes_max
     print(f"{len(clients)} clients: idle {idle / MB:.0f} MB, peak {peak / MB:.0f} MB, afterwards {after / MB:.0f} MB")
     print(f"growth / inflight.bytes.max   {ratio:6.2f}    must <= 1.5")
@@ -73,7 +80,7 @@ async def main() -> int:
     print(f"elections                     {elections:6}")
     median, longest = statistics.median(witness.seconds), max(witness.seconds)
     print(f"the ordinary producer         {median * 1000:6.0f} ms for a record, at most {longest:.1f} s")
-    return int(ratio > 1.5 or after - idle > 100 * MB or lost > 0 or elections > 0)
+    return int(ratio > 1.5 or after - idle > 100 * MB or lost > 0 or elections > 0 or bool(errors))
 
 
 if __name__ == "__main__":

@@ -34,12 +34,6 @@ async def until(condition) -> None:
         await asyncio.sleep(0.1)
 
 
-def limited(tmp_path, hard: int, soft: int | None = None) -> Cluster:
-    cluster = Cluster(tmp_path, 1, kafka=True)
-    cluster.node(1).command = with_file_limit(hard, soft)
-    return cluster
-
-
 async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path) -> None:
     budget = 96 * MB
     certificate, _, ca = node_files(tmp_path)
@@ -72,13 +66,32 @@ async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path
         assert '"level": "error"' not in node.log
 
 
-async def test_a_node_raises_its_soft_limit_of_files(tmp_path) -> None:
-    async with limited(tmp_path, 900, 200) as cluster:
-        assert resource.prlimit(cluster.node(1).pid, resource.RLIMIT_NOFILE) == (900, 900)
+@pytest.mark.slow
+async def test_a_node_rejoins_a_leader_whose_files_a_crowd_has_taken(tmp_path) -> None:
+    certificate, _, ca = node_files(tmp_path)
+    cluster = Cluster(tmp_path, 3, "--set", f"tls.cert={certificate}", "--set", f"tls.ca={ca}", kafka=True)
+    for each in cluster:
+        each.command = with_file_limit(256)
+    async with asyncio.timeout(TIME_S), cluster, prepared(cluster, trusting(ca), 10, MB) as (node, crowd, witness):
+        other = next(each for each in cluster if each is not node)
+        await other.stop()
+
+        async def is_settled() -> bool:
+            async with aiohttp.ClientSession() as session, session.get(f"http://{other.address}/health/settled") as got:
+                return got.ok
+
+        async with crowd.running(crowd.mix(700)):
+            await witness.write_until(lambda: sum(crowd.results.values()) > 1000)
+            await other.start()
+            await other.until_ready()
+            await until(is_settled)
+        assert (node.running, await witness.lost(crowd), '"level": "error"' in node.log) == (True, 0, False)
 
 
 async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_path) -> None:
-    async with asyncio.timeout(TIME_S), limited(tmp_path, 256) as cluster, connect(cluster.servers) as client:
+    cluster = Cluster(tmp_path, 1, kafka=True)
+    cluster.node(1).command = with_file_limit(256)
+    async with asyncio.timeout(TIME_S), cluster, connect(cluster.servers) as client:
         node, admin = cluster.node(1), client.admin
         with pytest.raises(OttlaError, match="400 more replicas, but its limit of 256 open files allows"):
             await admin.create_topic("large", partitions=400)
@@ -133,8 +146,9 @@ async def test_a_start_with_too_few_files_leaves_replicas_offline_until_the_next
             await asyncio.gather(*(producer.send("large", b"kept", partition=number) for number in range(120)))
         for hard, offline in ((200, range(20, 30)), (900, [0])):
             await node.stop()
-            node.command = with_file_limit(hard)
+            node.command = with_file_limit(hard, soft=100)
             await cluster.start()
+            assert resource.prlimit(node.pid, resource.RLIMIT_NOFILE) == (hard, hard)
             assert (await metrics_of(node))["ottla_partitions_offline"] in offline
         assert "limit of 200 open files" in node.log
         async with connect(cluster.servers) as client, client.consumer("large", start="earliest") as consumer:

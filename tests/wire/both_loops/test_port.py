@@ -7,6 +7,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
+from itertools import accumulate
 from pathlib import Path
 from typing import Any, cast
 
@@ -14,7 +15,7 @@ import pytest
 
 from ottla.broker.tls.contexts import Loaded, load
 from ottla.log.environment.storage import SystemStorage
-from ottla.wire.port import HANDSHAKES_AT_ONCE, Port, PortLimits
+from ottla.wire.port import HANDSHAKES_AT_ONCE, UNPROVED_MAX, Port, PortLimits
 from ottla.wire.tls import has_tls, server_certificate
 from tests.certificates import node_files
 
@@ -232,6 +233,23 @@ async def test_each_connection_is_counted_until_its_end(loaded: Loaded, tls: boo
         assert counts == [(1, tls)]
         writer.close()
         await until(lambda: counts == [(1, tls), (-1, tls)])
+
+
+@pytest.mark.parametrize("tls", [False, True])
+async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded: Loaded, tls: bool) -> None:
+    counts, nodes, limits = [], [], PortLimits()
+    limits.count = lambda change, *, has_tls: counts.append(change)
+    limits.is_short_of_files = limits.may_be_of_node = lambda descriptor: True
+    limits.is_of_node = lambda transport: transport in nodes
+    async with Served(loaded, limits=limits) as served:
+        served.answer_tls()
+        node = await served.connect(tls=tls)
+        assert await echoes(*node)
+        nodes.append(served.made[0].transport)
+        for _ in range(2 * UNPROVED_MAX):
+            assert await echoes(*await served.connect(tls=tls))
+        assert await echoes(*node)
+        assert max(accumulate(counts)) <= UNPROVED_MAX + 2
 
 
 async def test_a_server_that_closes_sends_everything_first(loaded: Loaded) -> None:
