@@ -75,6 +75,11 @@ class SegmentReader:
         They have at most ``max_bytes``, but a single larger batch is returned whole. Returns no bytes if there is none.
         Raises CorruptLog if a length is impossible.
         """
+        data = self._read(offset, max_bytes, upper_bound, may_be_piece=False)
+        assert isinstance(data, bytes)
+        return data
+
+    def _read(self, offset: Offset, max_bytes: int, upper_bound: Offset, *, may_be_piece: bool) -> Content:
         tail = self.tail
         if tail is not None and offset == tail[0] and upper_bound >= self.next_offset and len(tail[1]) <= max_bytes:
             return tail[1]
@@ -84,7 +89,7 @@ class SegmentReader:
         data = self._file.read(start, self._bytes_to_read(start, max(max_bytes, HEADER_SIZE)))
         end, next_offset = self._whole_batches(data, start, upper_bound)
         if end == 0:
-            return self._read_one(data, start, upper_bound)
+            return self._read_one(data, start, upper_bound, may_be_piece)
         self._remember_start(next_offset, start + end)
         return data if end == len(data) else data[:end]
 
@@ -94,7 +99,7 @@ class SegmentReader:
             start, size = self._extent(offset, max_bytes, upper_bound)
             if size >= PIECE_BYTES_MIN:
                 return self._file.piece(start, size)
-        return self.read(offset, max_bytes, upper_bound)
+        return self._read(offset, max_bytes, upper_bound, may_be_piece=True)
 
     def _extent(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> tuple[int, int]:
         """Return position and size of the batches that ``read`` would return. Size 0: only ``read`` can find out."""
@@ -105,16 +110,10 @@ class SegmentReader:
         if end - start > max_bytes:
             after = self.index.batch_not_above(start + max_bytes)
             if after is None or after.position <= start or (first := self._indexed_start(after)) is None:
-                return start, self._size_of_large_batch(start, end, max_bytes)
+                return 0, 0
             end = after.position
             self._remember_start(first, end)  # the reader's next offset
         return start, end - start
-
-    def _size_of_large_batch(self, start: int, end: int, max_bytes: int) -> int:
-        """Return the size of the batch at ``start`` if it is sound and has more than ``max_bytes``. Otherwise 0."""
-        batch = self._header_at(start) if end - start >= PIECE_BYTES_MIN else None
-        is_large = batch is not None and max_bytes < batch.size_bytes <= end - start
-        return batch.size_bytes if batch is not None and is_large and batch.last_offset < self.next_offset else 0
 
     def scan(self, position: int = 0, *, content: bool = False) -> Iterator[ScannedBatch]:
         """Yield the batches from ``position``, where one must start, without their records unless ``content`` is true.
@@ -234,7 +233,7 @@ class SegmentReader:
             position, next_offset = end, Offset(base_offset + last_delta + 1)
         return position, next_offset
 
-    def _read_one(self, data: bytes, start: int, upper_bound: Offset) -> bytes:
+    def _read_one(self, data: bytes, start: int, upper_bound: Offset, may_be_piece: bool) -> Content:
         """Return the batch at ``start``, which is larger than the requested size."""
         base_offset, length, last_delta = EXTENT.unpack_from(data)
         if base_offset + last_delta >= self.next_offset:  # otherwise a reader would wait here for ever
@@ -242,6 +241,8 @@ class SegmentReader:
         if base_offset + last_delta >= upper_bound:
             return b""
         size = self._checked_size(length, start)
+        if may_be_piece and PIECE_BYTES_MIN <= size <= self.size_bytes - start:
+            return self._file.piece(start, size)
         whole = self._file.read(start, size)
         if len(whole) < size:
             raise CorruptLog(f"{self.path}: the batch at byte {start} is cut short; restart the node to check the log")
