@@ -10,6 +10,7 @@ import ctypes
 import mmap
 import sys
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 
 from ottla.log.environment.ticks import next_tick
@@ -24,6 +25,8 @@ GARBAGE_BYTES = 64 << 20
 USED_BYTES_MIN = 8 << 20
 """A node whose clients use less has no load."""
 CHECK_S = 5.0
+CHECKS_PER_TRIM = 6
+"""A process that is larger than at its start returns its free memory at least so often."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of malloc.h
 
 
@@ -48,12 +51,12 @@ async def return_freed_memory(budget: MemoryBudget, collect_garbage: Callable[[]
     except (OSError, AttributeError):  # not glibc on Linux
         return
     used = 0  # of the budget, when memory was last returned
-    at_rest = resident
-    while True:
+    at_rest = smallest = resident
+    for check in count():
         await next_tick(CHECK_S)
         resident = min(resident, now := _resident_bytes())
         has_fallen, is_loaded = budget.used < used // 2, budget.used > USED_BYTES_MIN
-        if now > resident + GROWTH_BYTES or has_fallen:
+        if now > (resident if check % CHECKS_PER_TRIM else smallest) + GROWTH_BYTES or has_fallen:
             await asyncio.to_thread(trim, 0)
             if has_fallen and not is_loaded and _resident_bytes() > at_rest + GARBAGE_BYTES:
                 collect_garbage()

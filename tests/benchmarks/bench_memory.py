@@ -78,8 +78,7 @@ async def main() -> int:
     print(f"above idle afterwards         {(after - idle) / MB:6.0f} MB must <= 100")
     print(f"acknowledged records lost     {lost:6}    of {crowd.acknowledged + len(witness.seconds)}")
     print(f"elections                     {elections:6}")
-    median, longest = statistics.median(witness.seconds), max(witness.seconds)
-    print(f"the ordinary producer         {median * 1000:6.0f} ms for a record, at most {longest:.1f} s")
+    print(f"the ordinary producer         {statistics.median(witness.seconds) * 1000:6.0f} ms for a record")
     return int(ratio > 1.5 or after - idle > 100 * MB or lost > 0 or elections > 0 or bool(errors))
 
 
