@@ -240,6 +240,7 @@ class Parts(QuorumParts):
             ),
             beside=(self.scrubber.run, removed.run),
             must_rest=lambda: self.backup_hold.keeps,
+            make_room=self.logs.make_room,
         )
 
     def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:

@@ -75,7 +75,11 @@ class RunRegistration:
             log.error("directory.offline", path=str(path), problem=problem)
         await self._parts.manager.open_all(self._parts.machine.image)
         for manager in logs.returned:
-            log.warning("directory.returned", path=str(manager.path))
+            hint = "records that were written to this path while the disk was not mounted are below its mount point"
+            log.warning("directory.returned", path=str(manager.path), hint=hint)
+        for manager in filter(logs.on_probation, logs.managers):
+            hint = "check that its disk is mounted; for a day, new partitions go to other directories if possible"
+            log.warning("directory.replaced", path=str(manager.path), hint=hint)
         for lost in logs.quarantined:
             log.error(
                 "partition.quarantined",
@@ -110,7 +114,7 @@ class RunRegistration:
         parts.manager.activate(epoch)
 
     def _note_registration(self) -> None:
-        self._parts.logs.damage_reported()
+        self._parts.logs.damage_reported(store_replacements=self._parts.machine.image.feature_level >= 3)
         self._parts.restore_ballast()
 
     def _returned_replicas(self) -> list[TopicIdPartition]:

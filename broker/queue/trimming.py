@@ -40,7 +40,7 @@ class Trimming:
                     replica = self._manager.require(topic.topic_id, number)
                 except Refused:
                     continue
-                if replica.leader is not None:
+                if replica.leader is not None and not replica.log.config.is_restoring:
                     self._trim(replica, groups)
 
     def _trim(self, replica: Replica, groups: tuple[str, ...]) -> None:

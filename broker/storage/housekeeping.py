@@ -25,8 +25,9 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
 from ottla.log.environment.turns import in_turns
-from ottla.log.errors import CorruptBatch, LogError
+from ottla.log.errors import CorruptBatch, LogError, StorageFull
 from ottla.log.model import Offset, TopicPartition
+from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 
@@ -59,7 +60,8 @@ class Tally:
 class Housekeeper:
     """Applies retention and compaction to all logs of a node.
 
-    ``high_watermark`` returns None for a log that does not, or no longer, belong to a replica.
+    ``high_watermark`` returns None for a log that does not, or no longer, belong to a replica. A log that is being
+    restored is left as it is: it may not have its final settings yet.
     """
 
     def __init__(
@@ -74,10 +76,11 @@ class Housekeeper:
         settings: HousekeepingSettings,
         beside: Sequence[Callable[[], Awaitable[None]]] = (),
         must_rest: Callable[[], bool] = lambda: False,
+        make_room: Callable[[], None] = lambda: None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
-        No compaction begins while ``must_rest`` returns true.
+        No compaction begins while ``must_rest`` returns true. ``make_room`` frees a little space on a full disk.
         """
         self.tally = Tally()
         self._logs = logs
@@ -89,6 +92,7 @@ class Housekeeper:
         self._settings = settings
         self._beside = beside
         self._must_rest = must_rest
+        self._make_room = make_room
         self._cleaning: PartitionLog | None = None
         self._uncleanable: dict[TopicPartition, str] = {}  # damaged logs; tried again after the next start
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
@@ -147,13 +151,30 @@ class Housekeeper:
                 log_start_offset=partition_log.log_start_offset,
                 high_watermark=high_watermark,
             )
-            gone = partition_log.set_aside_first(min(count, SEGMENTS_AT_ONCE)) if count else []
+            gone = self._set_aside(partition_log, min(count, SEGMENTS_AT_ONCE)) if count else []
         except LogError as error:
             log.warning("retention.failed", partition=str(partition_log.topic_partition), problem=str(error))
             return False
         if gone:
             self._note_gone(partition_log, gone)
         return count > SEGMENTS_AT_ONCE
+
+    def _set_aside(self, partition_log: PartitionLog, count: int) -> list[Segment]:
+        """Remove the first segments, also on a full disk. Raises LogError."""
+        try:
+            return partition_log.set_aside_first(count)
+        except StorageFull as full:
+            if not isinstance(full.__cause__, OSError) or full.__cause__.errno not in NO_SPACE:
+                raise
+            if count != partition_log.segment_count:
+                raise
+        self._make_room()  # the active segment can only be removed after a new one was started
+        try:
+            return partition_log.set_aside_first(count)
+        except StorageFull:
+            if count == 1:
+                raise
+        return partition_log.set_aside_first(count - 1)
 
     def _note_gone(self, partition_log: PartitionLog, gone: Sequence[Segment]) -> None:
         self.tally.deleted_segments += len(gone)
@@ -213,8 +234,8 @@ class Housekeeper:
     def _dirtiest(self, tried: set[TopicPartition]) -> tuple[PartitionLog, CleaningPlan] | None:
         due: list[tuple[PartitionLog, CleaningPlan]] = []
         for partition_log in self._logs.logs():
-            name = partition_log.topic_partition
-            if partition_log.config.compacts and name not in tried and name not in self._uncleanable:
+            name, config = partition_log.topic_partition, partition_log.config
+            if config.compacts and not config.is_restoring and name not in tried and name not in self._uncleanable:
                 self._roll_if_old(partition_log)
                 plan = self._plan(partition_log)
                 if plan is not None and plan.is_due:
@@ -358,7 +379,7 @@ def _may_expire(partition_log: PartitionLog) -> bool:
     """Return whether the log can have expired segments. This check is cheap; looking at every segment is not."""
     config, first = partition_log.config, partition_log.segments[0]
     limited = config.deletes and not (config.retention_ms is None and config.retention_bytes is None)
-    return limited or first.next_offset <= partition_log.log_start_offset
+    return not config.is_restoring and (limited or first.next_offset <= partition_log.log_start_offset)
 
 
 __all__ = ["Housekeeper", "HousekeepingSettings", "Tally"]

@@ -250,8 +250,10 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
     if lost:
         what = f"{_few_have(lost)} no leader. The nodes of all replicas run, but their logs are missing or damaged."
         then = (
-            "If a disk of log.dirs is not mounted or has failed, repair that and restart its node. Otherwise let a "
-            "replica lead with the records that it has: ottla partition elect TOPIC --unclean"
+            "If a disk of log.dirs is not mounted or has failed, repair that and restart its node. If a disk was "
+            "mounted late, records that were written before are below its mount point: save them first (see 'One "
+            "disk of several' in the operations guide). Otherwise let a replica lead with the records that it has, "
+            "and lose the rest: ottla partition elect TOPIC --unclean"
         )
         yield Finding(ERROR, what, then)
     leaderless = [name for name, _, p in places if p.leader is None and not running.issuperset(p.replicas)]

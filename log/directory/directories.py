@@ -2,12 +2,18 @@
 
 A partition is in one directory; a new one is created where the fewest are. Until the node has registered, a partition
 that none of the directories has may be lost instead of new: its directory could not be opened, or was lost or replaced.
+
+A directory that appears at the path of another one may be a new disk, or the mount point of a disk that is not mounted.
+It takes the lost replicas at once, because they have other copies. New partitions avoid it for ``PROBATION_MS``: a
+later mount would hide their records.
 """
 
 import asyncio
+import logging
 import threading
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from ..config import LogConfig
@@ -17,11 +23,17 @@ from ..environment.run_blocking import RunBlocking
 from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
+from ..partition.data_directory import NO_SPACE
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
-from .directory_identity import META_FILE, Owner, claim, read_known, write_known
+from .ballast import release_ballast
+from .directory_identity import META_FILE, Known, Owner, claim, read_known, write_known
 from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray
+
+logger = logging.getLogger(__name__)
+
+PROBATION_MS = 24 * 3600 * 1000
 
 
 class LogDirectories:
@@ -37,12 +49,19 @@ class LogDirectories:
         managers: Sequence[LogManager],
         broken: Mapping[Path, str],
         lost: Sequence[str],
-        remember: Callable[[], None],
+        remember: Callable[[bool], None],
         unused: Sequence[Path] = (),
         returned: Sequence[LogManager] = (),
+        on_probation: Callable[[LogManager], bool] = lambda _: False,
+        make_room: Callable[[], None] = lambda: None,
     ) -> None:
-        """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost."""
+        """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost.
+
+        ``on_probation`` returns whether a directory has recently replaced another. ``make_room`` deletes the ballast.
+        """
         assert managers
+        self.on_probation = on_probation
+        self.make_room = make_room
         self._remember = remember
         self.managers = list(managers)
         self.broken = dict(broken)
@@ -53,12 +72,16 @@ class LogDirectories:
         self._registered = False  # once true, a partition without a directory is new
         self._lock = threading.Lock()  # several executors open logs
         self._homes: dict[TopicPartition, LogManager] = {}
+        topic_ids: dict[TopicPartition, TopicId | None] = {}
         for manager in reversed(self.managers):
             if manager not in self.returned:
-                self._homes.update(dict.fromkeys(manager.on_disk(), manager))
+                topic_ids |= (found := manager.on_disk())
+                self._homes.update(dict.fromkeys(found, manager))
         for manager in self.returned:
-            for name in manager.on_disk():  # a log that has replaced it counts, unless that is still empty
-                if (home := self._homes.get(name)) is None or not home.was_written(name):
+            for name, topic_id in manager.on_disk().items():
+                # A log that has replaced it counts, unless that is still empty and belongs to the same topic.
+                home = self._homes.get(name)
+                if home is None or (topic_ids.get(name) in (topic_id, None) and not home.was_written(name)):
                     self._homes[name] = manager
         self._held = Counter(self._homes.values())  # partitions by directory; changes with ``_homes``, under the lock
 
@@ -78,7 +101,10 @@ class LogDirectories:
 
         Raises ForeignDirectory, CorruptCheckpoint, and StorageFailed if none can be opened.
         """
-        known, present = read_known(storage, data), dict[str, str]()
+        stored = read_known(storage, data)
+        known, present = stored.directories, dict[str, str]()
+        replacements = dict(stored.replacements)
+        ids: dict[LogManager, str] = {}
         managers: list[LogManager] = []
         returned: list[LogManager] = []
         broken: dict[Path, str] = {}
@@ -94,6 +120,9 @@ class LogDirectories:
                 continue
             present[directory_id] = str(path)
             managers.append(manager)
+            ids[manager] = directory_id
+            if directory_id not in known and str(path) in known.values():
+                replacements[directory_id] = clock.now_ms()
             if was_claimed and known and directory_id not in known:
                 returned.append(manager)
         if not managers:
@@ -107,12 +136,22 @@ class LogDirectories:
         except OSError as error:
             raise StorageFailed(f"a move between log directories cannot be finished: {error}") from error
 
-        def remember() -> None:
-            moves.losses_reported()
-            if known != kept | present:
-                write_known(storage, data, kept | present)
+        def is_recent(directory_id: str) -> bool:
+            return directory_id in replacements and clock.now_ms() < replacements[directory_id] + PROBATION_MS
 
-        return cls(managers, broken, lost, remember, moves.unused, returned)
+        def remember(with_replacements: bool) -> None:
+            moves.losses_reported()
+            now = kept | present
+            recent = {each: replacements[each] for each in now if with_replacements and is_recent(each)}
+            if stored != Known(now, recent):
+                write_known(storage, data, Known(now, recent))
+
+        def make_room() -> None:
+            with suppress(OSError):  # the write that needs the space reports the error
+                if release_ballast(storage, data):
+                    logger.warning("the disk is full, so the ballast file in %s was deleted to remove records", data)
+
+        return cls(managers, broken, lost, remember, moves.unused, returned, lambda m: is_recent(ids[m]), make_room)
 
     @property
     def healthy(self) -> list[LogManager]:
@@ -180,10 +219,19 @@ class LogDirectories:
             raise StorageFailed(f"{topic_partition} may be in {where}; repair the disk, then restart the node")
         if not self.healthy:
             raise StorageFailed("every log directory has failed; repair a disk, then restart the node")
+        if self._registered or not self.lost:
+            return min(self._for_new_partitions(), key=self._held.__getitem__)
         home = min(self.healthy, key=self._held.__getitem__)
-        if not self._registered and self.lost:
-            home.note_missing(topic_partition, topic_id, f"{', '.join(self.lost)} is gone, and it may have been there")
+        home.note_missing(topic_partition, topic_id, f"{', '.join(self.lost)} is gone, and it may have been there")
         return home
+
+    def _for_new_partitions(self) -> list[LogManager]:
+        """Return the healthy directories, without those on probation if another one has room."""
+        healthy = self.healthy
+        proven = [manager for manager in healthy if not self.on_probation(manager)]
+        if len(proven) == len(healthy):
+            return healthy
+        return [manager for manager in proven if _has_space(manager)] or healthy
 
     def path_of(self, topic_partition: TopicPartition) -> Path | None:
         """Return the directory that has the partition's log, or None if no directory is known to have it."""
@@ -256,17 +304,27 @@ class LogDirectories:
             )
 
     def checkpoint_log_starts(self) -> None:
-        """Write the log start offsets of every directory. Call it from an executor."""
-        self._each(LogManager.checkpoint_log_starts)
+        """Write the log start offsets of every directory. Call it from an executor.
 
-    def damage_reported(self) -> None:
+        On a full disk the ballast is deleted for this, because it is part of deleting records.
+        """
+        try:
+            self._each(LogManager.checkpoint_log_starts)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            self.make_room()
+            self._each(LogManager.checkpoint_log_starts)
+
+    def damage_reported(self, *, store_replacements: bool = True) -> None:
         """Note that the quorum knows which logs are lost.
 
-        A partition without a directory is new from now on. Blocks.
+        A partition without a directory is new from now on. Without ``store_replacements``, a probation ends with this
+        run. Blocks.
         """
         self._registered = True
         self._each(LogManager.damage_reported)
-        self._remember()
+        self._remember(store_replacements)
 
     def read_clean_shutdown(self) -> BrokerEpoch | None:
         """Return the broker epoch of the last run if it stopped cleanly in all directories, otherwise None."""
@@ -337,6 +395,13 @@ class LogDirectories:
 
 
 Logs = LogManager | LogDirectories
+
+
+def _has_space(manager: LogManager) -> bool:
+    try:
+        return manager.room_bytes() > 0
+    except OSError:
+        return False
 
 
 def _nothing(manager: LogManager) -> None:

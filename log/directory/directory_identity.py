@@ -32,8 +32,11 @@ class Owner(NamedTuple):
     node_id: int
 
 
-class _Known(msgspec.Struct):
+class Known(msgspec.Struct, omit_defaults=True):
+    """The directories of a node."""
+
     directories: dict[str, str]  # path by id
+    replacements: dict[str, int] = {}  # by id: when a directory was found at the path of another one, in ms
 
 
 def claim(storage: Storage, path: Path, owner: Owner, now_ms: int) -> str:
@@ -66,17 +69,17 @@ def _read(data: bytes, path: Path, owner: Owner) -> str:
     return found["directory.id"]
 
 
-def read_known(storage: Storage, data: Path) -> dict[str, str]:
-    """Return the paths of the directories that the node had last, by id. Blocks.
+def read_known(storage: Storage, data: Path) -> Known:
+    """Return the directories that the node had last. Blocks.
 
     An unreadable or missing list counts as empty.
     """
     try:
-        return msgspec.json.decode(storage.read_bytes(data / KNOWN_FILE), type=_Known).directories
+        return msgspec.json.decode(storage.read_bytes(data / KNOWN_FILE), type=Known)
     except (FileNotFoundError, msgspec.MsgspecError):
-        return {}
+        return Known({})
 
 
-def write_known(storage: Storage, data: Path, directories: dict[str, str]) -> None:
+def write_known(storage: Storage, data: Path, known: Known) -> None:
     """Store the node's directories durably. Blocks. Raises OSError."""
-    write_atomically(storage, data / KNOWN_FILE, msgspec.json.encode(_Known(directories)))
+    write_atomically(storage, data / KNOWN_FILE, msgspec.json.encode(known))

@@ -42,6 +42,7 @@ def housekeeper_of(
     chance: Chance | None = None,
     run_blocking: RunBlocking = inline,
     must_rest: Callable[[], bool] = lambda: False,
+    make_room: Callable[[], None] = lambda: None,
 ) -> Housekeeper:
     return Housekeeper(
         logs=manager,
@@ -52,6 +53,7 @@ def housekeeper_of(
         run_blocking=run_blocking,
         settings=HousekeepingSettings(dedupe_buffer_bytes=memory_bytes),
         must_rest=must_rest,
+        make_room=make_room,
     )
 
 

@@ -84,3 +84,20 @@ async def test_the_empty_logs_of_a_new_disk_never_lead_by_themselves(tmp_path: P
         async with running(tmp_path) as client:
             assert len(await leaderless(client)) == 2
         swap(tmp_path)
+
+
+async def test_a_topic_that_is_made_meanwhile_stays_whole(tmp_path: Path) -> None:
+    """It has the name of a deleted topic, whose logs return with the disk. Some of its partitions are empty."""
+    await written(tmp_path)
+    swap(tmp_path)
+    async with running(tmp_path) as client:
+        await client.admin.delete_topic("orders")
+        await client.admin.create_topic("orders", partitions=PARTITIONS)
+        async with client.producer() as producer:
+            for number in range(2):
+                await producer.send("orders", b"new", partition=number)
+    swap(tmp_path)
+    async with running(tmp_path) as client:
+        assert await leaderless(client) == []
+        async with client.consumer("orders") as consumer:
+            assert [record.value async for record in consumer.read_to_end()] == [b"new"] * 2

@@ -1,6 +1,7 @@
 """Retention and compaction reach each record in time, also in partitions with few records."""
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.coordinator.backup_hold import BackupHold
 from ottla.log.config import LogConfig
@@ -118,3 +119,24 @@ def test_a_log_with_deleted_records_is_no_damaged_log(storage: CrashingStorage, 
     log.close()
     verdict = verify(storage, DIRECTORY)
     assert (verdict.problems, verdict.batches) == ([], 7)
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_a_log_that_is_being_restored_is_left_as_it_is(storage: CrashingStorage, clock: HandClock, policy: str) -> None:
+    config = LogConfig(retention_ms=SECOND, segment_bytes=80, cleanup_policy=frozenset({policy}))
+    manager = manager_of(storage, clock)
+    log = manager.get_or_create(PARTITION, TOPIC_ID, replace(config, restore_backup="restoring:1"))
+    for offset in range(3):
+        log.append_as_follower(batch(1, base_offset=offset, epoch=0))
+    log.sync()
+    clock.seconds += 4
+    housekeeper = housekeeper_of(manager, storage, end_of_log, clock)
+
+    def kept() -> int:
+        drive(housekeeper.retain())
+        drive(housekeeper.clean())
+        return len(records_of(whole(log)))
+
+    assert kept() == 3
+    log.config = config
+    assert kept() < 3

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.log.directory.directories import LogDirectories, parse_paths
+from ottla.log.config import LogConfig
+from ottla.log.directory.ballast import restore_ballast
+from ottla.log.directory.directories import PROBATION_MS, LogDirectories, parse_paths
 from ottla.log.directory.directory_identity import ForeignDirectory, Owner
 from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
@@ -14,6 +16,7 @@ from ottla.log.partition.data_directory import DataDirectory
 
 from ...simulation.crashing_storage import CrashingStorage, SeededChance
 from ..builders import TOPIC_ID, HandClock, batch
+from ..upkeep import drive, housekeeper_of
 
 DATA, ONE, TWO = Path("/data"), Path("/one"), Path("/two")
 OWNER = Owner("cluster-id", 1)
@@ -235,3 +238,58 @@ def test_a_directory_that_returns_has_its_logs_back_unless_their_replacements_ha
         again.set_aside_strays({name(number): TOPIC_ID for number in range(4)})
         assert again.get_or_create(name(1), TOPIC_ID).log_end_offset == (5 if is_written else 1)
         assert again.get_or_create(name(3), TOPIC_ID).log_end_offset == 1
+
+
+def test_new_partitions_avoid_a_directory_that_has_replaced_another_for_a_day() -> None:
+    storage, clock = CrashingStorage(), HandClock()
+    filled(storage)
+    storage.replace_disk(TWO)
+    clock.seconds = next(TIMES)
+    for number in (4, 5):  # a restart does not end the probation
+        directories = LogDirectories.open(storage, DATA, (ONE, TWO), OWNER, clock, SeededChance(1))
+        for old in range(4):
+            directories.get_or_create(name(old), TOPIC_ID)
+        directories.damage_reported()
+        assert held(storage, TWO) == ["orders-1", "orders-3"], "the lost replicas are copied to it at once"
+        directories.get_or_create(name(number), TOPIC_ID)
+        assert directories.path_of(name(number)) == ONE
+    clock.seconds += PROBATION_MS / 1000
+    directories.get_or_create(name(6), TOPIC_ID)
+    assert directories.path_of(name(6)) == TWO
+
+
+def test_a_directory_on_probation_is_used_if_the_others_are_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    storage = CrashingStorage()
+    filled(storage)
+    storage.replace_disk(TWO)
+    directories = opened(storage)
+    directories.damage_reported()
+    monkeypatch.setattr(directories.managers[0], "room_bytes", lambda: 0)
+    directories.get_or_create(name(4), TOPIC_ID)
+    assert directories.path_of(name(4)) == TWO
+
+
+@pytest.mark.parametrize(("has_ballast", "start"), [(True, 3), (False, 2)])
+def test_retention_works_on_a_disk_without_a_free_byte(has_ballast: bool, start: int) -> None:
+    storage, clock = CrashingStorage(), HandClock()
+    directories = opened(storage)
+    log = directories.get_or_create(name(0), TOPIC_ID, LogConfig(retention_ms=1, segment_bytes=80))
+    for _ in range(3):
+        log.append_as_leader(batch(1), E0)
+    restore_ballast(storage, DATA, 10_000 if has_ballast else 0)
+    storage.capacity = storage.used_bytes()
+    clock.seconds = 1e6
+    housekeeper = housekeeper_of(directories, storage, lambda _: Offset(3), clock, make_room=directories.make_room)
+    drive(housekeeper.retain())
+    assert log.log_start_offset == start
+
+
+def test_a_trim_is_stored_on_a_disk_without_a_free_byte() -> None:
+    storage = CrashingStorage()
+    filled(storage)
+    directories = opened(storage)
+    directories.get_or_create(name(0), TOPIC_ID).advance_log_start(Offset(1))
+    restore_ballast(storage, DATA, 10_000)
+    storage.capacity = storage.used_bytes()
+    directories.checkpoint_log_starts()
+    assert opened(storage).get_or_create(name(0), TOPIC_ID).log_start_offset == 1
