@@ -181,7 +181,9 @@ def _verify(
 def _rm(
     where: Where,
     names: Annotated[list[str] | None, typer.Argument(metavar="[NAME...]", help="Names that `ls` shows.")] = None,
-    keep: Annotated[int | None, typer.Option(min=0, metavar="N", help="Remove all but the newest N.")] = None,
+    keep: Annotated[
+        int | None, typer.Option(min=0, metavar="N", help="Remove all but the newest N, and the newest with records.")
+    ] = None,
     endpoint: Endpoint = "",
     region: Region = "",
     key_file: KeyFile = None,

@@ -7,20 +7,29 @@ from ..output import counted, show_bytes, talk
 from ..problems import NotFound, UsageProblem
 from .contents import BACKUPS, DATA, SUFFIX
 from .places import Place
-from .stored import existing_names, read_backup
+from .stored import existing_names, newest_with_records, read_backup
 from .together import together
 
 AT_ONCE = 8
 
 
 async def chosen(place: Place, names: Sequence[str], keep: int | None) -> list[str]:
-    """Return the backups to remove: these, or all but the newest ``keep``. Raises NotFound and UsageProblem."""
+    """Return the backups to remove: these, or all but the newest ``keep``.
+
+    Unless ``keep`` is 0, the newest backup with records stays, too. Raises NotFound and UsageProblem.
+    """
     if bool(names) == (keep is not None):
         raise UsageProblem("it is not clear which backups to remove.", hint="Name them, or use --keep N.")
     present = await existing_names(place)
     if unknown := [name for name in names if name not in present]:
         raise NotFound(f"{place} has no backup {unknown[0]}.", hint=f"List all: ottla backup ls {place}")
-    return list(names) if keep is None else present[: max(0, len(present) - keep)]
+    if keep is None:
+        return list(names)
+    old = present[: max(0, len(present) - keep)]
+    if keep and old and (last := await newest_with_records(place)) in old:
+        talk(f"Keeping {last}, too: it is the newest backup with records.")
+        return [name for name in old if name != last]
+    return old
 
 
 async def needed_files(place: Place, names: Sequence[str]) -> set[str]:

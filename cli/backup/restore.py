@@ -16,14 +16,15 @@ from ..problems import NotFound
 from ..progress import progress
 from ..sdk import require_permission
 from .contents import DATA, Backup, BackupDamaged, LogCopy
+from .inherited_settings import keep_inherited, warn_of_retention
 from .metadata import image_in
 from .nodes import Nodes
 from .places import Place
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_logs import LogRestorer
-from .restored_settings import restore_cluster_settings, restore_group_settings
+from .restored_settings import restore_cluster_settings, restore_group_settings, restore_security
 from .restored_topics import Restoring, begin_topics, count_machines, finish_topics, has_other_schemas
-from .stored import read_backup, read_stored
+from .stored import newest_with_records, read_backup, read_stored
 from .together import together
 
 if TYPE_CHECKING:
@@ -57,20 +58,28 @@ async def restore(client: "Client", place: Place, wanted: Selection) -> None:
     image = image_in(await read_stored(place, backup.metadata), backup.cluster_id)
     topics = _chosen(backup, image, wanted)
     await _check_files(place, backup, topics)
+    if not backup.has_records:
+        other = await newest_with_records(place)
+        hint = f" The newest one with records is chosen by --backup {other}" if other else ""
+        talk(f"Warning: the backup {name} has only metadata, so its topics are restored without records.{hint}")
     nodes = Nodes(client)
     await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
     skips_schemas = any(each.name == SCHEMA_TOPIC for each in topics) and await has_other_schemas(client, name)
     if skips_schemas:
         topics = [each for each in topics if each.name != SCHEMA_TOPIC]
-    ids = await begin_topics(client, name, topics, wanted.configs)
+    ids = await begin_topics(client, name, topics, wanted.configs, wanted.prefix)
     if ids is not None:
+        if wanted.is_whole:
+            await restore_cluster_settings(client, image)
+        effective = await keep_inherited(client, image, topics, is_whole=wanted.is_whole)
         await nodes.refresh()
         logs = [(TopicIdPartition(ids[each.name], log.partition), log) for each in topics for log in each.logs]
-        await _restore_records(nodes, place, logs)
+        restorer = await _restore_records(nodes, place, logs)
+        await warn_of_retention(restorer, topics, effective, client.cluster.clock.now_ms())
         if backup.has_records:
             await _restore_groups(client, nodes, place, backup, image, topics, ids, wanted.prefix)
         if wanted.is_whole:
-            await restore_cluster_settings(client, image)
+            await restore_security(client, image)
     await finish_topics(client, name, [each.name for each in topics])
     seconds = client.cluster.clock.monotonic() - started_s
     size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
@@ -118,12 +127,13 @@ async def _check_files(place: Place, backup: Backup, topics: Iterable[Restoring]
                 raise BackupDamaged(f"{place}/{part.name} is damaged, so nothing was restored.")
 
 
-async def _restore_records(nodes: Nodes, place: Place, logs: list[tuple[TopicIdPartition, LogCopy]]) -> None:
+async def _restore_records(nodes: Nodes, place: Place, logs: list[tuple[TopicIdPartition, LogCopy]]) -> LogRestorer:
     size = sum(part.size for _, log in logs for part in log.parts)
     with progress("Restoring", size, in_bytes=True) as bar:
         restorer = LogRestorer(nodes, place, bar)
         await together(AT_ONCE, (partial(restorer.restore, *each) for each in logs))
     await restorer.until_whole(logs)
+    return restorer
 
 
 async def _restore_groups(

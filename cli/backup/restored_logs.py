@@ -33,6 +33,7 @@ class LogRestorer:
         self._nodes = nodes
         self._place = place
         self._bar = bar
+        self._first_ms: dict[str, int | None] = {}  # by the name of a log's first part
 
     async def restore(self, place: TopicIdPartition, log: LogCopy) -> None:
         """Write one log. If its leader changes, the next one may lack some batches, and gets them again.
@@ -65,9 +66,21 @@ class LogRestorer:
         """Append everything from ``end`` on, which is where the log ends now."""
         for part in log.parts:
             if part.end > end:
-                for chunk in chunks(await read_stored(self._place, part), log, end):
+                data = await read_stored(self._place, part)
+                if part is log.parts[0]:
+                    self._first_ms[part.name] = _first_timestamp(data, log)
+                for chunk in chunks(data, log, end):
                     end = await self._append(place, end, log.start, chunk)
             self._bar.advance(part.size)
+
+    async def first_timestamp(self, log: LogCopy) -> int | None:
+        """Return the time of a log's first batch in ms, or None if it has none. Raises BackupDamaged."""
+        if not log.parts:
+            return None
+        part = log.parts[0]
+        if part.name in self._first_ms:
+            return self._first_ms[part.name]
+        return _first_timestamp(await read_stored(self._place, part), log)
 
     async def _append(self, place: TopicIdPartition, end: Offset, start: Offset, batches: bytes = b"") -> Offset:
         leader = self._nodes.leader(place)
@@ -117,6 +130,14 @@ def chunks(data: bytes, log: LogCopy, end: Offset) -> Iterator[bytes]:
         raise BackupDamaged(f"a log of the backup is damaged: {error}.") from error
     if waiting:
         yield b"".join(waiting)
+
+
+def _first_timestamp(data: bytes, log: LogCopy) -> int | None:
+    try:
+        times = (batch.max_timestamp for batch in batches_in(data) if batch.next_offset > log.start)
+        return next((time_ms for time_ms in times if time_ms >= 0), None)
+    except CorruptBatch as error:
+        raise BackupDamaged(f"a log of the backup is damaged: {error}.") from error
 
 
 def _is_committed(batch: RecordBatch, log: LogCopy) -> bool:

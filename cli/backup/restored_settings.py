@@ -5,7 +5,9 @@ from typing import TypeVar
 
 import msgspec
 
+from ottla.broker.api.queues.new_queues import TOPIC_NAME_MAX
 from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
+from ottla.client.administration.queues import PAUSED
 from ottla.client.client import Client
 from ottla.client.errors import error_for
 from ottla.log.environment.chance import new_id
@@ -15,11 +17,14 @@ from ottla.protocol.security.acls import AclEntry, CreateAclsRequest
 from ottla.protocol.security.logins import AddTokenRequest
 from ottla.protocol.security.quotas import AlterQuotasRequest, QuotaChange, QuotasAltered
 from ottla.protocol.security.users import AT_ONCE, AlterUsersRequest, ScramCredential, UserChange, UsersAltered
+from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 from ottla.raft.metadata.security.quotas import stored_quotas
 from ottla.raft.metadata.security.state import User
 
 from ..output import talk
+
+DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT", bound=Response)
@@ -28,16 +33,25 @@ ResponseT = TypeVar("ResponseT", bound=Response)
 async def restore_group_settings(client: Client, image: MetadataImage, groups: Collection[str], prefix: str) -> None:
     """Give these groups the settings that they had, and no others. Raises OttlaError."""
     for group in sorted(groups):
-        await _configure(client, image.group_configs.get(group, {}), group=prefix + group)
+        configs = dict(image.group_configs.get(group, {}))
+        if prefix and configs.get(PAUSED):
+            names = (prefix + name for name in configs[PAUSED].split(","))
+            configs[PAUSED] = ",".join(name for name in names if len(name) <= TOPIC_NAME_MAX)
+        if prefix and configs.get(DEAD_LETTERS):  # its name must keep its beginning
+            name = configs[DEAD_LETTERS].removeprefix(DEAD_LETTERS_PREFIX)
+            configs[DEAD_LETTERS] = (DEAD_LETTERS_PREFIX + prefix + name)[:TOPIC_NAME_MAX]
+            talk(f"New dead letters of {prefix + group} go to {configs[DEAD_LETTERS]}.")
+        await _configure(client, configs, group=prefix + group)
 
 
 async def restore_cluster_settings(client: Client, image: MetadataImage) -> None:
-    """Set what was set for all nodes, and add users, permissions, tokens and quotas.
-
-    Users that exist stay as they are. Raises OttlaError.
-    """
+    """Set what was set for all nodes. Raises OttlaError."""
     if configs := image.broker_configs.get(ALL_BROKERS):
         await _configure(client, configs)
+
+
+async def restore_security(client: Client, image: MetadataImage) -> None:
+    """Add users, permissions, tokens and quotas. Users that exist stay as they are. Raises OttlaError."""
     security = image.security
     for users in _pieces(sorted(security.users.items())):
         request = AlterUsersRequest(tuple(_user(*each) for each in users), new_id(client.cluster.chance))

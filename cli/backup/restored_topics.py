@@ -14,6 +14,7 @@ from ottla.log.model import TopicId
 from ottla.protocol.group_fields import SCHEMA_TOPIC
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.queue_configs import RETENTION_GROUPS, groups_of
 
 from .contents import LogCopy
 from .together import together
@@ -33,16 +34,24 @@ class Restoring(NamedTuple):
 
 
 async def begin_topics(
-    client: Client, backup: str, topics: Iterable[Restoring], configs: Mapping[str, str]
+    client: Client, backup: str, topics: Iterable[Restoring], configs: Mapping[str, str], prefix: str = ""
 ) -> dict[str, TopicId] | None:
     """Make all topics, and return their new ids by name. None: an earlier attempt has restored all records.
+
+    All topics get ``configs``, also those of an earlier attempt. Groups in their configs get ``prefix``.
 
     Raises TopicExists if another topic has one of the names. Nothing is changed then.
     """
     topics = list(topics)
     marks = await _marks(client)
     found = {each.name: marks[each.name] for each in topics if each.name in marks}
+
+    async def configure_found() -> None:
+        if configs:
+            await together(AT_ONCE, (partial(client.admin.alter_topic_config, name, dict(configs)) for name in found))
+
     if RESTORED + backup in found.values():
+        await configure_found()
         return None
     if taken := sorted(name for name, mark in found.items() if mark != RESTORING + backup):
         _, is_unfinished, other = marks[taken[0]].partition(":")
@@ -51,10 +60,13 @@ async def begin_topics(
             f"there is a topic {taken[0]} already, so nothing was restored.{half}",
             hint="Restore beside it with --as PREFIX. Or remove it first: ottla topic rm " + taken[0],
         )
+    await configure_found()
     machines = count_machines(client)
 
     async def make(each: Restoring) -> None:
         kept = {name: value for name, value in each.topic.configs.items() if name not in OF_OLD_NODES}
+        if prefix and RETENTION_GROUPS in kept:
+            kept[RETENTION_GROUPS] = ",".join(prefix + group for group in groups_of(kept[RETENTION_GROUPS]))
         await client.admin.create_topic(
             each.name,
             partitions=len(each.topic.partitions),

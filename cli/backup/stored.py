@@ -1,6 +1,7 @@
 """Finds the backups in a place, and checks their files."""
 
 import hashlib
+from contextlib import suppress
 
 from ..problems import NotFound
 from .contents import BACKUPS, SUFFIX, Backup, BackupDamaged, Stored, decode_backup, name_in
@@ -37,6 +38,15 @@ async def newest_backups(place: Place, count: int) -> list[Backup]:
         except BackupDamaged:
             continue
     return found
+
+
+async def newest_with_records(place: Place) -> str | None:
+    """Return the name of the newest backup that has more than metadata, or None. Damaged ones are left out."""
+    for name in reversed(await names_of(place)):
+        with suppress(BackupDamaged):
+            if (await read_backup(place, name))[1].has_records:
+                return name
+    return None
 
 
 async def read_stored(place: Place, file: Stored) -> bytes:

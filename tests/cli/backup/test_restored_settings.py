@@ -1,0 +1,108 @@
+"""`ottla backup restore`: the settings of restored topics and groups, and backups without records."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from ottla.cli.backup.inherited_settings import _keeping_most
+from ottla.cli.main import run
+from ottla.client import sync
+from ottla.client.testing import cluster
+
+LONG_AGO_MS = 1_704_067_200_000
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("backup")
+
+
+@pytest.fixture(scope="module")
+def client(directory: Path) -> Iterator[sync.Client]:
+    """Yield a client of a cluster whose defaults were removed after its backup."""
+    with cluster(1) as servers, sync.connect(servers) as client, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("OTTLA_SERVERS", ",".join(servers))
+        admin = client.admin
+        admin.alter_broker_config(None, {"log.retention.bytes": 1 << 40})
+        admin.alter_broker_config(1, {"log.retention.ms": -1})
+        admin.create_topic("old", partitions=1)
+        admin.create_topic("jobs", partitions=1, config={"retention.groups": "workers"})
+        with client.producer() as producer:
+            producer.send("old", b"tea", timestamp_ms=LONG_AGO_MS)
+            producer.send("jobs", b"job")
+        admin.set_offsets("workers", {("jobs", 0): 0})
+        admin.set_queue("workers", dead_letters="dlq.jobs")
+        admin.pause_queue("jobs", "workers")
+        assert run(["backup", "create", str(directory)]) == 0
+        admin.alter_broker_config(None, {"log.retention.bytes": None})
+        admin.alter_broker_config(1, {"log.retention.ms": None})
+        yield client
+
+
+@pytest.fixture
+def backup(client, directory, capsys):
+    """Return a function that runs `ottla backup VERB DIR ...`, and returns its messages."""
+
+    def type_(verb: str, words: str, where: Path = directory) -> str:
+        capsys.readouterr()
+        code = run(["backup", verb, str(where), *words.split()])
+        messages = capsys.readouterr().err
+        assert code == 0, messages
+        return messages
+
+    return type_
+
+
+def configs(client, topic: str) -> dict[str, str]:
+    return dict(client.admin.describe_topic(topic, current=True).configs)
+
+
+def test_a_topic_keeps_what_it_inherited(client, backup) -> None:
+    messages = backup("restore", "--topic old --as a.")
+    assert configs(client, "a.old") == {"retention.ms": "-1", "retention.bytes": str(1 << 40)}
+    assert f"Set retention.bytes={1 << 40}, retention.ms=-1 for a.old" in messages
+    assert "Warning" not in messages
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "chosen"),
+    [
+        ("retention.ms", ["5", "-1", "70"], "-1"),
+        ("retention.bytes", ["9", "10"], "10"),
+        ("cleanup.policy", ["compact,delete", "compact"], "compact"),
+    ],
+)
+def test_of_several_nodes_the_value_that_deletes_least_counts(name: str, values: list[str], chosen: str) -> None:
+    assert _keeping_most(name, values) == chosen
+
+
+def test_names_in_settings_get_the_prefix(client, backup) -> None:
+    backup("restore", "--topic jobs --as b.")
+    assert configs(client, "b.jobs") == {"retention.groups": "b.workers"}, "inherited limits did not apply to it"
+    group = {entry.name: entry.value for entry in client.admin.group_config("b.workers")}
+    assert (group["errors.deadletterqueue.topic.name"], group["share.paused.topics"]) == ("dlq.b.jobs", "b.jobs")
+
+
+def test_a_second_attempt_applies_its_settings_and_warns_of_retention(client, backup, monkeypatch) -> None:
+    async def interrupt(*_: object) -> None:
+        raise InterruptedError
+
+    with monkeypatch.context() as patch:
+        patch.setattr("ottla.cli.backup.restore.finish_topics", interrupt)
+        with pytest.raises(InterruptedError):
+            backup("restore", "--topic old --as c.")
+    messages = backup("restore", "--topic old --as c. -c retention.ms=1d")
+    assert configs(client, "c.old")["retention.ms"] == "86400000"
+    assert "records of c.old exceed retention.ms" in messages
+
+
+def test_a_backup_without_records_does_not_displace_one_with_them(backup, tmp_path: Path) -> None:
+    for words in ("--topic old", "--topic old", "--metadata"):
+        backup("create", words, tmp_path)
+    _, full, metadata = sorted(path.stem for path in tmp_path.glob("backups/*"))
+    messages = backup("restore", "--topic old --as d.", tmp_path)
+    assert "restored without records" in messages
+    assert f"--backup {full}" in messages
+    backup("rm", "--keep 1 -y", tmp_path)
+    assert sorted(path.stem for path in tmp_path.glob("backups/*")) == [full, metadata]
