@@ -3,6 +3,7 @@
 Slow imports wait until the command is known.
 """
 
+import errno
 import io
 import os
 import signal
@@ -14,17 +15,20 @@ from .output import talk
 from .signals import end_early_on_ctrl_c
 
 _ONLY_PRINT = frozenset({"audit", "consume", "dump", "generate", "ls", "settings", "show", "status", "top", "try"})
+_SERVERS = frozenset({"dev", "run", "start"})
+_CANNOT_WRITE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and end the process with its exit code."""
     end_early_on_ctrl_c()
+    arguments = sys.argv[1:] if arguments is None else arguments
+    _occupy_closed_streams(needs_output=_SERVERS.isdisjoint(arguments[:2]))
     _print_utf8()
-    code = run(sys.argv[1:] if arguments is None else arguments)
+    code = run(arguments)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would print a traceback from here on
-    _flush_or_forget()
-    sys.exit(code)
+    sys.exit(_flush_or_forget(code))
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -39,6 +43,10 @@ def run(arguments: Sequence[str]) -> int:
         return _fail(show_problem(error), exit_code_for(error))
     except BrokenPipeError:
         return _after_broken_pipe(arguments)
+    except OSError as error:
+        if error.errno not in _CANNOT_WRITE:
+            raise
+        return _after_failed_write(error)
     except SystemExit as ended:  # typer raises this after a broken pipe
         if isinstance(ended.__context__, BrokenPipeError):
             return _after_broken_pipe(arguments)
@@ -58,6 +66,16 @@ def _after_broken_pipe(arguments: Sequence[str]) -> int:
 
     only_prints = not arguments or "--help" in arguments or not _ONLY_PRINT.isdisjoint(arguments[:2])
     return EXIT_DONE if only_prints else EXIT_BROKEN_PIPE
+
+
+def _after_failed_write(error: OSError) -> int:
+    from ottla.client.errors import OttlaError
+
+    from .problems import EXIT_FAILED, show_problem
+
+    reason = "it is not open for writing" if error.errno == errno.EBADF else error.strerror
+    problem = OttlaError(f"{error.filename or 'the output'} cannot be written: {reason}.", code="OTTLA-UNREADABLE")
+    return _fail(show_problem(problem), EXIT_FAILED)
 
 
 def _run_command(arguments: Sequence[str]) -> int:
@@ -119,6 +137,19 @@ def _fail(line: str, code: int) -> int:
     return code
 
 
+def _occupy_closed_streams(*, needs_output: bool) -> None:
+    """Open the standard streams that the caller has closed. Otherwise sockets and files would get their descriptors.
+
+    With ``needs_output``, writes to a closed standard output fail.
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            flags = os.O_RDONLY if name == "stdout" and needs_output else os.O_RDWR
+            descriptor = os.open(os.devnull, flags)  # the lowest free one, which is that of the stream
+            os.set_inheritable(descriptor, True)
+            setattr(sys, name, os.fdopen(descriptor, mode, encoding="utf-8", closefd=False))
+
+
 def _print_utf8() -> None:
     """Print UTF-8 where the locale is ASCII, which has no characters for some names and messages."""
     for stream in (sys.stdout, sys.stderr):
@@ -126,12 +157,18 @@ def _print_utf8() -> None:
             stream.reconfigure(encoding="utf-8")
 
 
-def _flush_or_forget() -> None:
-    """Write the rest of the output. If its reader has ended, drop it, or Python would print a traceback at exit."""
+def _flush_or_forget(code: int) -> int:
+    """Write the rest of the output, and return the exit code.
+
+    What cannot be written is dropped, or Python would print a traceback at exit.
+    """
     try:
         sys.stdout.flush()
-    except BrokenPipeError:
+    except OSError as error:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        if not code and not isinstance(error, BrokenPipeError):
+            return _after_failed_write(error)
+    return code
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """Exit codes of the `ottla` command, and its error messages, which all have the form ``CODE: message. hint``."""
 
 from ottla.client.errors import OttlaError, TopicNotFound
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.errors import end_sentence
 
 EXIT_DONE = 0
@@ -33,6 +34,6 @@ def show_problem(error: OttlaError) -> str:
 
 def exit_code_for(error: OttlaError) -> int:
     """Return 3 if the error is that something does not exist, 2 for a wrong command line, and 1 for other errors."""
-    if isinstance(error, TopicNotFound | NotFound):
+    if isinstance(error, TopicNotFound | NotFound) or error.code == ErrorCode.BROKER_ID_NOT_REGISTERED.stable_code:
         return EXIT_NOT_FOUND
     return EXIT_USAGE if isinstance(error, UsageProblem) else EXIT_FAILED

@@ -104,13 +104,26 @@ def change(
     if all(option is None for option in (attempts, lock_s, retry, dead_letters, start)):
         raise UsageProblem("there is nothing to change", hint="See the options: ottla queue set --help")
     pauses = None if retry is None else _pauses(retry)
-    with_client(
-        servers,
-        lambda client: client.admin.set_queue(
+
+    async def apply(client: "Client") -> None:
+        await client.admin.set_queue(
             group, attempts=attempts, lock_s=lock_s, retry_s=pauses, dead_letters=dead_letters, start=start
-        ),
-    )
+        )
+        await _warn_if_unknown(client, group)
+
+    with_client(servers, apply)
     talk(f"Changed {group}.")
+
+
+async def _warn_if_unknown(client: "Client", group: str) -> None:
+    """Warn of what may be a typing error. It is no failure: a group can be configured before it has workers."""
+    try:
+        listed = await client.admin.list_groups()
+    except OttlaError as error:
+        talk(f"Warning: it is unknown whether the group {group} exists: {error}")
+        return
+    if not listed.unanswered and all(each.group_id != group for each in listed.groups):
+        talk(f"Warning: found no group {group}. The change applies once it exists. List all queues: ottla queue ls")
 
 
 def _pauses(text: str) -> tuple[float, float]:
@@ -128,6 +141,12 @@ def _pauses(text: str) -> tuple[float, float]:
 
 def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
     """Stop to hand out the jobs of a queue, or begin again."""
-    changed = with_client(servers, lambda client: client.admin.pause_queue(topic, group, paused=paused))
+
+    async def apply(client: "Client") -> bool:
+        changed = await client.admin.pause_queue(topic, group, paused=paused)
+        await _warn_if_unknown(client, group)
+        return changed
+
+    changed = with_client(servers, apply)
     state = "paused" if paused else "handed out again"
     talk(f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before.")

@@ -67,7 +67,10 @@ async def measure_produce(client: "Client", options: BenchOptions) -> dict[str, 
         with progress("sending", options.records) as bar:
             run = _Run(producer, options, clock, bar)
             started_s = clock.monotonic()
-            await run.send_all()
+            try:
+                await run.send_all()
+            finally:
+                run.ignore_rest()
             seconds = max(clock.monotonic() - started_s, 1e-9)
     return {
         "topic": options.topic,
@@ -99,6 +102,11 @@ def nearest_rank(count: int, percent: float) -> int:
     return min(count - 1, max(0, int(rank) - 1))
 
 
+def _retrieve(future: "RecordFuture") -> None:
+    if not future.cancelled():
+        future.exception()
+
+
 class _Run:
     def __init__(self, producer: "Producer", options: BenchOptions, clock: "Clock", bar: Bar) -> None:
         self._bar = bar
@@ -123,6 +131,14 @@ class _Run:
         await self._producer.flush()
         self._settle()
         await asyncio.sleep(0)  # lets the last callbacks run
+
+    def ignore_rest(self) -> None:
+        """Retrieve the errors of the remaining records, which asyncio would log. Only the first error is reported."""
+        for future in self._waiting:
+            if future.done():
+                _retrieve(future)
+            else:
+                future.add_done_callback(_retrieve)
 
     async def _send(self) -> "RecordFuture":
         while True:

@@ -217,8 +217,8 @@ class _Sender:
             self._check()
 
     def _settled(self, future: "RecordFuture") -> None:
-        if not future.cancelled() and self._failure is None:
-            self._failure = future.exception()
+        error = None if future.cancelled() else future.exception()  # asyncio logs errors that are not retrieved
+        self._failure = self._failure or error
 
     def _check(self) -> None:
         if self._failure is not None:

@@ -24,6 +24,7 @@ ANSWER = aiohttp.ClientTimeout(total=5.0)
 REMEMBERED_S = 1.0
 OPEN_REMEMBERED_S = 10.0
 """In mode ``open`` there is no permission to lose."""
+_REFUSALS = {"group": ErrorCode.GROUP_AUTHORIZATION_FAILED, "topic": ErrorCode.TOPIC_AUTHORIZATION_FAILED}
 REMEMBERED_MAX = 1_000
 TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
 
@@ -94,7 +95,7 @@ class Visitors:
             )
         if not visit.allowed and (is_strict or visit.mode != "trial"):
             why = f"User:{visit.user} may not {operation} {resource}"
-            raise error_for(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, why)
+            raise error_for(_REFUSALS.get(resource.partition(":")[0], ErrorCode.CLUSTER_AUTHORIZATION_FAILED), why)
         return visit
 
     async def headers(self) -> dict[str, str]:

@@ -26,7 +26,8 @@ def worker_identity(directory: Path, app: str) -> Iterator[Identity]:
     """Claim the first identity in a directory that no running worker uses. Raises OTTLA-DATA-UNUSABLE."""
     home = directory / quote(app, safe="")
     with usable(home):
-        home.mkdir(0o700, parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)  # the mode does not apply to parents
+        home.mkdir(0o700, exist_ok=True)
         number, file = next((number, file) for number in count(1) if (file := _claimed(home / f"worker-{number}")))
     with file:
         with usable(home):

@@ -357,3 +357,8 @@ def test_memory_does_not_grow_with_the_records() -> None:
                 world.send("in", 1, key="a")
             world.read("out")
             assert kept(world) == 0
+
+
+def test_a_new_data_directory_is_private(tmp_path) -> None:
+    with worker_identity(tmp_path / "data", "app"):
+        assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700

@@ -98,13 +98,14 @@ def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
     except AuthenticationFailed as error:
         raise Refused(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
-        raise Refused(403, str(error.args[0]), hint="A super user can allow it with ottla acl grant.") from error
+        hint = "A super user can allow it with ottla acl grant."
+        raise Refused(403, str(error.args[0]), hint=hint, code=error.code) from error
     except OttlaError as error:
         if error.code == TLS_REQUIRED:
-            raise Refused(403, str(error.args[0]), hint=error.hint) from error
+            raise Refused(403, str(error.args[0]), hint=error.hint, code=error.code) from error
         if only_of_logins:
             raise
-        raise Refused(503, str(error.args[0]), hint="Try again soon.") from error
+        raise Refused(503, str(error.args[0]), hint="Try again soon.", code=error.code) from error
 
 
 def _given(request: web.Request) -> str:

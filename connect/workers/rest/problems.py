@@ -17,9 +17,9 @@ class Refused(OttlaError):
 
     code = "OTTLA-INVALID-REQUEST"
 
-    def __init__(self, status: int, message: str, hint: str = "") -> None:
-        code = {404: "OTTLA-NOT-FOUND", 409: "OTTLA-CONNECTOR-EXISTS", 401: "OTTLA-AUTHENTICATION-FAILED"}.get(status)
-        super().__init__(message, code=code or self.code, hint=hint)
+    def __init__(self, status: int, message: str, hint: str = "", *, code: str | None = None) -> None:
+        codes = {404: "OTTLA-NOT-FOUND", 409: "OTTLA-CONNECTOR-EXISTS", 401: "OTTLA-AUTHENTICATION-FAILED"}
+        super().__init__(message, code=code or codes.get(status, self.code), hint=hint)
         self.status = status
 
 

@@ -45,6 +45,14 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
         yield Secured(servers, tokens)
 
 
+async def code(url: str, token: str) -> str:
+    async with (
+        aiohttp.ClientSession() as session,
+        session.get(url, headers={"authorization": f"Bearer {token}"}) as got,
+    ):
+        return (await got.json())["code"]
+
+
 async def status(url: str, user: str = "", method: str = "GET") -> int:
     headers = {"authorization": user} if user else {}
     async with aiohttp.ClientSession() as session, session.request(method, url, headers=headers) as answer:
@@ -83,6 +91,7 @@ async def test_a_worker_for_connectors_takes_logins(secured: Secured, secret: st
             ("nobody", "GET"): 403,
             ("nobody", "PUT"): 403,
         }
+        assert await code(url, secured.tokens["nobody"]) == "OTTLA-CLUSTER-AUTHORIZATION-FAILED"
         assert await status(url) == 401
         assert await status(url, "Basic " + b64encode(b"admin:secret").decode()) == 200
         assert await status(url, "Basic " + b64encode(b"admin:wrong").decode()) == 401
@@ -99,6 +108,7 @@ async def test_a_streams_application_takes_logins(secured: Secured) -> None:
             url = f"http://{address}/metrics"
             assert await status(url) == 401
             assert await status(url, f"Bearer {secured.tokens['nobody']}") == 403
+            assert await code(url, secured.tokens["nobody"]) == "OTTLA-GROUP-AUTHORIZATION-FAILED"
             assert await status(url, f"Bearer {secured.tokens['viewer']}") == 200
             assert await status(url, (await visitors.headers())["Authorization"]) == 200, "another worker"
             assert await status(f"http://{address}/health/live") == 200
