@@ -12,6 +12,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from ottla.client.cluster.streamed_responses import write_while_read
 from ottla.client.consumer import Consumer, ConsumerRecord
 from ottla.client.errors import OttlaError
 
@@ -114,7 +115,8 @@ class EventStream:
                     continue
                 records, coming = coming.result(), None
                 try:
-                    await self._send(records[:left])
+                    del records[len(records) if left is None else left :]
+                    await self._send(records)
                     left = None if left is None else left - len(records)
                 finally:
                     records.clear()  # their memory is reserved only until the next batch is asked for
@@ -131,8 +133,7 @@ class EventStream:
                 block += f"id: {self._id(record)}\n".encode()
             block += b"data: " + msgspec.json.encode(self._show(record)) + b"\n\n"
             if len(block) >= BLOCK_BYTES:
-                await self._write(bytes(block))
-                block.clear()
+                await self._write(_taken(block))
         if block:
             await self._write(bytes(block))
 
@@ -145,10 +146,15 @@ class EventStream:
     async def _write(self, block: bytes) -> None:
         await sending(len(block))
         try:
-            async with asyncio.timeout(STALL_S):
-                await self.response.write(block)
+            await write_while_read(self._request, self.response, block, STALL_S)
         except TimeoutError:
             raise ReaderStalled from None
+
+
+def _taken(block: bytearray) -> bytes:
+    data = bytes(block)
+    block.clear()
+    return data
 
 
 def _event(name: str, data: dict[str, Any]) -> bytes:

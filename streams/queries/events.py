@@ -8,6 +8,7 @@ from typing import Any
 from aiohttp import web
 
 from ottla.client import Client, OttlaError
+from ottla.client.cluster.streamed_responses import write_while_read
 
 from ..state.committed import Change
 from ..state.store import StoreSpec
@@ -128,8 +129,8 @@ class Events:
             await response.prepare(request)
             try:
                 while reader.error is None:
-                    await _write(response, await reader.next_block(spec))
-                await _write(response, reader.last_block())
+                    await write_while_read(request, response, await reader.next_block(spec), STALL_S)
+                await write_while_read(request, response, reader.last_block(), STALL_S)
             except ConnectionError:
                 pass  # the client has left
             except TimeoutError:  # it accepts nothing
@@ -151,8 +152,3 @@ class Events:
             feed.readers.discard(reader)
             if not feed.readers:
                 feed.running.cancel()
-
-
-async def _write(response: web.StreamResponse, block: bytes) -> None:
-    async with asyncio.timeout(STALL_S):
-        await response.write(block)

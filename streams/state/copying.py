@@ -10,6 +10,7 @@ import aiohttp
 from aiohttp import web
 
 from ottla.client import OttlaError
+from ottla.client.cluster.streamed_responses import write_while_read
 from ottla.client.cluster.worker_port import Peer
 
 from .task_file import TaskFile
@@ -42,8 +43,7 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
             while chunk := await asyncio.to_thread(source.read, CHUNK):
                 if not is_at_rest():
                     raise ConnectionError("the task has ended")  # the other side notices that something is missing
-                async with asyncio.timeout(STALL_S):
-                    await response.write(chunk)
+                await write_while_read(request, response, chunk, STALL_S)
         return response
 
     return web.get(PATH + "{unit}/{number:[0-9]+}", send)

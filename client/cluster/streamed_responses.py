@@ -1,0 +1,34 @@
+"""Writes a streamed HTTP response at the pace of its reader, for the ports of nodes and workers."""
+
+import asyncio
+
+from aiohttp import web
+
+from ottla.wire.traffic import sent_bytes
+
+CHUNK_BYTES = 64 << 10
+
+
+async def write_while_read(request: web.Request, response: web.StreamResponse, data: bytes, stall_s: float) -> None:
+    """Write ``data`` in chunks. Raises TimeoutError if the client accepts nothing for ``stall_s``, and ConnectionError.
+
+    A socket has room again only when a large part of its buffer is sent, which can take a slow reader longer than that.
+    """
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def check(before: int | None) -> None:
+        nonlocal timer
+        sent = sent_bytes(request.transport)
+        if sent == before:
+            timeout.reschedule(0)
+        else:
+            timer = loop.call_later(stall_s, check, sent)
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(min(1.0, stall_s), check, None)  # most writes end before
+        try:
+            for start in range(0, len(data), CHUNK_BYTES):
+                await response.write(data[start : start + CHUNK_BYTES])
+        finally:
+            timer.cancel()
