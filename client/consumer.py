@@ -109,6 +109,8 @@ class Consumer(Places, Generic[K, V]):
         self._cluster.check_loop()
         self.take_back()
         self._alone.may_be_taken = True
+        self._fetcher.shut()
+        self._reader.close()
         await self._fetcher.close()
 
     async def __aenter__(self) -> Self:

@@ -21,7 +21,7 @@ KEPT_BYTES = 32 << 20
 """So much free memory stays in the process. Larger messages are rare."""
 GROWTH_BYTES = KEPT_BYTES + (16 << 20)
 """Free memory is returned when the process has grown by so much."""
-GARBAGE_BYTES = 64 << 20
+GARBAGE_BYTES = 48 << 20
 USED_BYTES_MIN = 8 << 20
 """A node whose clients use less has no load."""
 CHECK_S = 5.0
@@ -44,26 +44,29 @@ def keep_freed_memory() -> bool:
 async def return_freed_memory(budget: MemoryBudget, collect_garbage: Callable[[], None]) -> None:
     """Return free memory to the system when the process has grown, and again when the load has ended.
 
-    A load leaves objects that refer to each other. They are collected only if that is worth its pause.
+    Clients leave objects that refer to each other, which a full garbage collection must free. That is worth its pause
+    when a load has ended, or when the process is about to exceed its budget.
     """
     try:
-        trim, resident = ctypes.CDLL(None).malloc_trim, _resident_bytes()
+        trim, smallest = ctypes.CDLL(None).malloc_trim, _resident_bytes()
     except (OSError, AttributeError):  # not glibc on Linux
         return
-    used = 0  # of the budget, when memory was last returned
-    at_rest = smallest = resident
+    trimmed = at_rest = collected = smallest  # sizes after these events
     for check in count():
         await next_tick(CHECK_S)
-        resident = min(resident, now := _resident_bytes())
-        has_fallen, is_loaded = budget.used < used // 2, budget.used > USED_BYTES_MIN
-        if now > (resident if check % CHECKS_PER_TRIM else smallest) + GROWTH_BYTES or has_fallen:
+        trimmed, is_loaded = min(trimmed, now := _resident_bytes()), budget.used > USED_BYTES_MIN
+        has_ended = not is_loaded and budget.peak > USED_BYTES_MIN
+        if has_ended or now > (trimmed if check % CHECKS_PER_TRIM else smallest) + GROWTH_BYTES:
             await asyncio.to_thread(trim, 0)
-            if has_fallen and not is_loaded and _resident_bytes() > at_rest + GARBAGE_BYTES:
-                collect_garbage()
-                await asyncio.to_thread(trim, 0)
-            resident, used = _resident_bytes(), budget.used if is_loaded else 0
-        if not used and not is_loaded:
-            at_rest = resident
+            trimmed = _resident_bytes()
+        allowed = max(collected, at_rest + budget.limit) if is_loaded else at_rest
+        if budget.peak > USED_BYTES_MIN and trimmed > allowed + GARBAGE_BYTES:
+            collect_garbage()
+            await asyncio.to_thread(trim, 0)
+            trimmed = collected = _resident_bytes()
+            at_rest = at_rest if is_loaded else trimmed
+        if not is_loaded:
+            budget.peak, collected = budget.used, at_rest
 
 
 def _resident_bytes() -> int:

@@ -40,8 +40,8 @@ SIZE_CLASSES = (128 << 10, 4 << 20)
 """The largest small and the largest medium reservation."""
 RESPONSE_BYTES_MIN = 16 << 10
 """The limit of a fetch response when no memory is free. A larger batch is sent from its file."""
-UNSENT_BYTES_FLOOR = 64 << 20
-"""Unsent responses may always have so many bytes together, which are two of the largest."""
+UNSENT_RESPONSES_MIN = 2
+"""So many large responses may always be unsent, however small the budget is."""
 CONNECTION_BYTES, TLS_CONNECTION_BYTES = 24 << 10, 64 << 10
 """The objects and small buffers of a connection."""
 CHECK_S = 1.0
@@ -165,6 +165,7 @@ class MemoryBudget:
         self.limit = limit
         self.full = self.is_tight = False
         self.used = 0
+        self.peak = 0  # of ``used``; its reader may reset it
         self.refusals = 0  # HTTP requests that have waited too long
         self.queues = {
             purpose: [_Queue(purpose, is_small=not number) for number in range(len(SIZE_CLASSES) + 1)]
@@ -255,6 +256,8 @@ class MemoryBudget:
     def change(self, size: int) -> None:
         """Count ``size`` more bytes, or fewer if it is negative."""
         self.used += size
+        if self.used > self.peak:
+            self.peak = self.used
         if self.is_tight or self.used >= self._tight_bytes:
             self._update()
 
@@ -265,12 +268,11 @@ class MemoryBudget:
 
     def watch(self, reservation: Reservation, transport: asyncio.WriteTransport) -> None:
         """Watch the progress of a client. If unsent responses are far above their share, disconnect the oldest now."""
-        if reservation.queue.purpose == "responses":
-            while self.held_bytes("responses") > max(self.limit // 2, UNSENT_BYTES_FLOOR):
-                oldest = next((each for each in self.clients if _is_large_response(each)), None)
-                if oldest is None:
-                    break
-                self._disconnect(oldest)
+        if _is_large_response(reservation) and self.held_bytes("responses") > self.limit // 2:
+            others = [each for each in self.clients if _is_large_response(each)]
+            for oldest in others[: max(0, len(others) + 1 - UNSENT_RESPONSES_MIN)]:
+                if self.held_bytes("responses") > self.limit // 2:
+                    self._disconnect(oldest)
         self.clients[reservation] = _Client(transport)
 
     # --- granting ----------------------------------------------------------------------------------------------------

@@ -5,8 +5,8 @@ A request waits in turn for its memory. After WAIT_S it gets status 503, and may
 
 import asyncio
 import zlib
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack
 from contextvars import ContextVar
 from typing import TypeVar
 
@@ -34,12 +34,23 @@ BODY_COPIES = 6
 OBJECT_BYTES, OBJECTS_MAX = 1500, 20_000
 """Each JSON object of a body becomes Python objects, and each record a task."""
 DECODED_RECORD_BYTES = 200
+STREAM_BYTES = 1 << 20
+"""What the consumer of an event stream reads ahead."""
+TURN_BYTES = 2 << 20
 
 
 class MemoryLimitReached(OttlaError):
     """A request has waited too long for memory."""
 
     code = "OTTLA-MEMORY-LIMIT"
+
+
+class _NeedsMore(Exception):
+    """A handler needs more memory than it has reserved, and must wait for it."""
+
+    def __init__(self, size: int) -> None:
+        super().__init__()
+        self.size = size
 
 
 class RequestMemory:
@@ -61,6 +72,20 @@ class RequestMemory:
             raise self.refusal() from None
         if self.request.transport is None:
             raise ConnectionResetError("the client has disconnected")
+
+    async def read(self, size: int, work: Callable[[], Awaitable[T]]) -> T:
+        """Reserve ``size`` bytes and do ``work``, which changes nothing. It begins again if ``grow`` must wait."""
+        while True:
+            await self.reserve(size)
+            try:
+                return await work()
+            except _NeedsMore as more:
+                size = more.size
+
+    def grow(self, size: int) -> None:
+        """Have at least ``size`` bytes for the ``work`` of ``read``. A handler never waits while it holds records."""
+        if size > self.handler.size and not self.handler.try_resize(size):
+            raise _NeedsMore(size)
 
     def refusal(self) -> MemoryLimitReached:
         """Count a refusal, and return its error."""
@@ -110,14 +135,15 @@ async def _send(
     watchdog = Watchdog(timeout_s, transport.abort, lambda: sent_bytes(transport))
     watchdog.guard()
     try:
-        with suppress(ConnectionError):
-            writer = await response.prepare(request)
-            assert writer is not None
-            if not response.compression:  # otherwise aiohttp has the compressed body
-                for start in range(0, len(body), RESPONSE_CHUNK_BYTES):
-                    await writer.write(body[start : start + RESPONSE_CHUNK_BYTES])
-                response.body = None  # type: ignore[attr-defined]
-            await response.write_eof()
+        writer = await response.prepare(request)
+        assert writer is not None
+        if not response.compression:  # otherwise aiohttp has the compressed body
+            response.body = None  # type: ignore[attr-defined]
+            for start in range(0, len(body), RESPONSE_CHUNK_BYTES):
+                await writer.write(body[start : start + RESPONSE_CHUNK_BYTES])
+        await response.write_eof()
+    except ConnectionError as error:
+        error.__traceback__ = None  # aiohttp keeps the error in a cycle, and this frame has the body
     finally:
         watchdog.stop()
     return response
@@ -170,7 +196,6 @@ async def _receive(memory: RequestMemory, bytes_max: int, reservations: ExitStac
     """Read the body as it was sent. Without a known length, each larger size class is reserved when it is reached."""
     request, size, reserved = memory.request, 0, FREE_BYTES
     chunks: list[bytes] = []
-    reservations.callback(chunks.clear)  # aiohttp keeps an error of the connection, and so this frame
     held: list[Reservation] = []
     while True:
         if (expected := max(size, request.content_length or 0)) > reserved:
@@ -186,9 +211,7 @@ async def _receive(memory: RequestMemory, bytes_max: int, reservations: ExitStac
         _check_size(size := size + len(chunk), bytes_max)
     for each in held:
         each.depend_on(None)
-    body = b"".join(chunks)
-    chunks.clear()
-    return body
+    return b"".join(chunks)
 
 
 def _inflated(body: bytes) -> Iterator[bytes]:
@@ -215,16 +238,17 @@ def _inflated(body: bytes) -> Iterator[bytes]:
 
 
 class DecodedBatches:
-    """The reservation for the batch that a handler's consumer decodes; see ``Consumer.limit_memory``.
+    """The reservation for the batches of a handler's consumer; see ``Consumer.limit_memory``.
 
-    With ``is_streamed``, the batch is kept until the client has read its records.
+    With ``is_streamed``, a batch is kept until the client has read its records.
     """
 
     def __init__(self, *, is_streamed: bool = False) -> None:
         memory = request_memory()
         self._client = memory.request.transport if is_streamed else None
-        self._decoded = memory.budget.reservation("decompression")
-        self._fetched = memory.budget.reservation("responses")
+        self._reservation = memory.budget.reservation("decompression")
+        self._needed = 0
+        self._turn_bytes = 0  # of batches that may be decoded before others get their turn
 
     def __enter__(self) -> "DecodedBatches":
         return self
@@ -232,15 +256,29 @@ class DecodedBatches:
     def __exit__(self, *error: object) -> None:
         self.release()
 
-    async def reserve(self, batch: RecordBatch) -> None:
-        """Wait until the records of this batch may be decoded."""
-        if self._client is not None:
-            self._fetched.hold(batch.size_bytes)  # otherwise the handler's reservation covers it
+    def reserve(self, batch: RecordBatch) -> bool:
+        """Return whether the records of this batch may be decoded now."""
+        self._needed = 2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * batch.record_count
+        if self._client is not None:  # otherwise the handler's reservation covers what is fetched
+            self._needed += 2 * batch.size_bytes + STREAM_BYTES
+        if self._turn_bytes <= 0 or self._needed > self._reservation.size:
+            self.release()
+            if not self._reservation.try_resize(self._needed):
+                return False
+            self._begin_turn()
+        self._turn_bytes -= batch.size_bytes
+        return True
+
+    async def wait(self) -> None:
+        """Wait for the memory of the batch that was refused."""
         with waiting_as("queue"):
-            await self._decoded.acquire(2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * batch.record_count)
-        self._decoded.depend_on(self._client)
+            await self._reservation.acquire(self._needed)
+        self._begin_turn()
+
+    def _begin_turn(self) -> None:
+        self._turn_bytes = TURN_BYTES
+        self._reservation.depend_on(self._client)
 
     def release(self) -> None:
         """Note that no batch is decoded."""
-        self._decoded.release()
-        self._fetched.release()
+        self._reservation.release()

@@ -1,5 +1,6 @@
 """HTTP error responses: problem JSON (RFC 9457) with the same stable codes as everywhere else."""
 
+import traceback
 from typing import Any
 
 import aiohttp
@@ -105,7 +106,8 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
             return problem(400, code, detail, hint="To send and read records with curl, see docs/http.md.")
         detail = f"{request.method} {request.path}: {(error.text or error.reason).strip()}"
         return problem(error.status, code, detail, hint="See docs/http.md." if error.status in (404, 405) else "")
-    except (ConnectionError, aiohttp.ClientConnectionError):
+    except (ConnectionError, aiohttp.ClientConnectionError) as error:
+        traceback.clear_frames(error.__traceback__)  # aiohttp keeps the error in a cycle, and its frames have records
         return web.Response(status=CLIENT_LEFT)  # the client has disconnected, so nobody reads this
     except Exception:
         if request.writer.output_size:

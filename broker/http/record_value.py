@@ -1,8 +1,11 @@
 """Sends the value of one record as a file."""
 
+from functools import partial
+
 from aiohttp import web
 
 from ottla.client.client import Client
+from ottla.client.records import ConsumerRecord
 
 from .memory import DecodedBatches, request_memory
 from .problem import problem
@@ -21,14 +24,9 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
         offset = whole(named["offset"], "offset", OFFSET_MAX)
     except ValueError as error:
         return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md.")
-    topic, found = named["topic"], None
+    topic = named["topic"]
     options = ReadOptions(start=offset, partition=partition, isolation=isolation)
-    await request_memory().reserve(BATCH_BYTES)
-    with DecodedBatches() as batches:
-        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as consumer:
-            async for record in consumer.read_to_end():
-                found = record
-                break
+    found = await request_memory().read(BATCH_BYTES, partial(_first_record, client, topic, options))
     if found is None or found.offset != offset:
         return problem(404, "OTTLA-NO-SUCH-RECORD", f"{topic}-{partition} has no record at {offset}")
     headers = {
@@ -36,3 +34,12 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
         "X-Content-Type-Options": "nosniff",
     }
     return web.Response(body=found.value or b"", content_type="application/octet-stream", headers=headers)
+
+
+async def _first_record(client: Client, topic: str, options: ReadOptions) -> ConsumerRecord | None:
+    with DecodedBatches() as batches:
+        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as consumer:
+            async for record in consumer.read_to_end():
+                request_memory().grow(len(record.value or b""))
+                return record
+    return None

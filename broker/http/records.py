@@ -5,6 +5,7 @@ The node uses the SDK as a client of its own cluster. The SDK finds the leaders,
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -15,7 +16,6 @@ from ottla.client.producer import Producer
 from ottla.client.records import ConsumerRecord
 from ottla.log.environment.clock import Clock
 
-from ..concurrency.memory_budget import Reservation
 from .event_ids import BadEventId, positions_of
 from .events import READ_AHEAD, SSE, EventStream
 from .memory import DecodedBatches, request_memory
@@ -96,16 +96,8 @@ class RecordsDoor:
         client = await self._get_client()
         if SSE in request.headers.get("accept", ""):
             return await self._stream(request, client, topic, options)
-        memory = request_memory()
-        await memory.reserve(READ_AHEAD_BYTES + SMALL_READ_BYTES)
-        records = await _read_page(client, topic, options, memory.handler)
-        if records is None:
-            await memory.reserve(LARGE_READ_BYTES)
-            records = await _read_page(client, topic, options, None)
-        assert records is not None
-        shown = in_time_order(records) if isinstance(options.start, Last) else records
-        document = [show_record(record, options.kind) for record in shown]
-        return web.Response(body=msgspec.json.encode(document), content_type="application/json")
+        read = partial(_read_page, client, topic, options)
+        return await request_memory().read(READ_AHEAD_BYTES + SMALL_READ_BYTES, read)
 
     async def value(self, request: web.Request) -> web.StreamResponse:
         """Return the bytes of one record's value."""
@@ -147,12 +139,10 @@ class RecordsDoor:
             self._sse -= 1
 
 
-async def _read_page(
-    client: Client, topic: str, options: ReadOptions, small: Reservation | None
-) -> list[ConsumerRecord] | None:
-    """Return the records for one response. Returns None if they need more than ``small``, and that cannot grow now."""
+async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Response:
+    """Return a response with the records that a request asks for."""
     records: list[ConsumerRecord] = []
-    size = 0
+    size, memory = 0, request_memory()
     limit = options.limit or (options.start.records if isinstance(options.start, Last) else READ_LIMIT_DEFAULT)
     with DecodedBatches() as batches:
         async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as consumer:
@@ -161,10 +151,11 @@ async def _read_page(
                 records.append(record)
                 size += len(record.value or b"") + len(record.key or b"")
                 size += sum(len(name) + len(value or b"") for name, value in record.headers)
-                if small is not None and size + RECORD_OBJECT_BYTES * len(records) > SMALL_READ_BYTES:
-                    if not small.try_resize(LARGE_READ_BYTES):
-                        return None
-                    small = None
+                if size + RECORD_OBJECT_BYTES * len(records) > SMALL_READ_BYTES:
+                    memory.grow(max(LARGE_READ_BYTES, size))
                 if len(records) >= limit or size >= READ_BYTES_MAX:
                     break
-    return records
+    shown = in_time_order(records) if isinstance(options.start, Last) else records
+    body = msgspec.json.encode([show_record(record, options.kind) for record in shown])
+    memory.grow(len(body))
+    return web.Response(body=body, content_type="application/json")

@@ -38,8 +38,11 @@ ENDS_AGE_S = 3.0
 class BatchMemory(Protocol):
     """Limits the memory of decoded batches, for a process with many consumers."""
 
-    async def reserve(self, batch: RecordBatch) -> None:
-        """Wait until this batch may be decoded. The one before it is not in use any more."""
+    def reserve(self, batch: RecordBatch) -> bool:
+        """Return whether this batch may be decoded now. The one before it is not in use any more."""
+
+    async def wait(self) -> None:
+        """Wait until the batch that was refused may be fetched again and decoded."""
 
     def release(self) -> None:
         """Note that no batch is in use."""
@@ -59,6 +62,7 @@ class Fetcher:
         self.growing: dict[str, TopicId] = {}
         self.read_ahead = ReadAhead()
         self.memory: BatchMemory | None = None
+        self._fetches_again = False  # the batch for which memory is reserved
         self._asked_bytes = 0
         self._jobs = Jobs(self._schedule)
         self._exchange = FetchExchange(cluster, options, self.read_ahead, mute=self._mute, fail=self.fail)
@@ -125,11 +129,21 @@ class Fetcher:
             return None
 
     async def _reserve(self, memory: BatchMemory) -> None:
+        """Reserve memory for the next batch. A consumer that must wait drops its batches, and fetches them again."""
         item = self.read_ahead.peek()
-        if isinstance(item, Fetched):
-            await memory.reserve(item.batch)
-        else:
-            memory.release()
+        if not isinstance(item, Fetched):
+            if not self._fetches_again:
+                memory.release()
+            return
+        self._fetches_again = not memory.reserve(item.batch)
+        del item
+        if self._fetches_again:
+            partitions = [each for each in self.partitions.values() if not each.held]
+            self.pause(partitions, held_back=True)
+            try:
+                await memory.wait()
+            finally:
+                self.resume(partitions, held_back=True)
 
     def _pop(self) -> Fetched | None:
         if self.closed:

@@ -189,7 +189,12 @@ class Reader:
 
     def free_batch(self) -> None:
         """Forget the batch whose records have all been returned, if memory is limited."""
-        if self._fetcher.memory is not None and (opened := self._opened) is not None and opened.peek() is None:
+        if self._fetcher.memory is not None and self._opened is not None and self._opened.peek() is None:
+            self.close()
+
+    def close(self) -> None:
+        """Forget the current batch. A consumer's objects refer to each other, so they are freed only later."""
+        if (opened := self._opened) is not None:
             self._read_before += opened.taken
             self._opened = None
             opened.partition.settle()

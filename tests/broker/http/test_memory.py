@@ -134,6 +134,31 @@ async def test_a_read_that_waits_for_memory_returns_all_its_records(tmp_path, pu
         assert await reading == [f"{n:010000}" for n in range(300)]
 
 
+async def test_a_large_value_waits_for_memory_of_its_size(tmp_path) -> None:
+    async with served(tmp_path) as (node, session), connect(f"127.0.0.1:{node.port}") as client:
+        await client.admin.create_topic("t", config={"max.message.bytes": 9 * MB})
+        await post(session, body_of(1, 5 * MB))
+        with exhausted(node.budgets.memory, "handlers", 5 * MB):
+            reading = asyncio.ensure_future(session.get(f"{RECORDS}/0/0/value"))
+            await until(lambda: waiting(node.budgets.memory, "handlers"))
+        assert await (await reading).read() == b"0" * (5 * MB)
+
+
+async def test_event_streams_that_take_turns_get_every_record_once(tmp_path) -> None:
+    async with served(tmp_path, inflight_bytes_max=8 * MB) as (node, session):
+        await post(session, body_of(300, 20_000))
+
+        async def offsets() -> list[int]:
+            async with session.get(f"{RECORDS}?limit=300", headers={"Accept": "text/event-stream"}) as response:
+                lines = (await response.read()).splitlines()
+            return [json.loads(line[6:])["offset"] for line in lines if line.startswith(b"data: ")]
+
+        with exhausted(node.budgets.memory, "decompression", MB):
+            streams = asyncio.gather(*(offsets() for _ in range(4)))
+            await until(lambda: waiting(node.budgets.memory, "decompression") == 4)
+        assert await streams == [list(range(300))] * 4
+
+
 async def test_a_budget_smaller_than_a_request_still_serves_every_protocol(tmp_path) -> None:
     async with served(tmp_path, inflight_bytes_max=100_000) as (node, session):
         results = await asyncio.gather(*(post(session, body_of(100, 10_000)) for _ in range(3)))
