@@ -96,3 +96,6 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     sealed: bool = False
     open_level: int = 1
     tls: TlsDescription | None = None
+    offline_replicas: int = 0
+    offline_reason: str = ""  # of one of them
+    files_problem: str = ""  # what the limit of open files prevents

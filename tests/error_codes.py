@@ -243,8 +243,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Between nodes: a request came too late.",
         "Nothing: the node asks again.",
     ),
-    "BEHIND NODE-SILENT NO-LEADER NO-QUORUM-LEADER": (
-        "A problem in `GET /v1/cluster`: replicas are behind, a node does not answer, or a leader is missing.",
+    "BEHIND FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REPLICAS-OFFLINE": (
+        "In `GET /v1/cluster`: replicas are behind or offline, a node is silent or lacks files, or no node leads.",
         "`hint` names the remedy.",
     ),
     "NO-SUCH-RECORD": (

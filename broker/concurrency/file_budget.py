@@ -18,6 +18,7 @@ import resource
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 
 import structlog
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -25,6 +26,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.errors import StorageFull
+from ottla.protocol.group_fields import INTERNAL_TOPICS
 
 log = structlog.get_logger(__name__)
 
@@ -73,12 +75,22 @@ class FileBudget:
         """
         return max(0, self.segments_max * 3 // 4 - max(replicas, self.storage.open_files))
 
-    def _admit_segments(self, count: int, is_new_log: bool) -> None:
+    def _admit_segments(self, directory: Path, count: int, is_new_log: bool) -> None:
         """Raise OSError unless so many more segments may be opened. Any thread may call this."""
         files_max = self.segments_max * 15 // 16 if is_new_log else self.segments_max
+        if directory.name.rpartition("-")[0] in INTERNAL_TOPICS:  # groups and transactions must go on
+            files_max = self.limit
         if self.storage.open_files + count > files_max or _next_descriptor() + count > self.logs_end:
             self.note_refusal("segment")
             raise OSError(errno.EMFILE, f"{self.reason}, of which {self.storage.open_files} are logs. {HINT}")
+
+    def problem(self) -> str:
+        """Return what the limit prevents now, or an empty string."""
+        if self.storage.open_files >= self.segments_max:
+            return f"its logs have all the files that its limit of {self.limit} open files allows, so writes fail"
+        if self._clock.monotonic() < max(self._quiet_until_s.get(what, 0) for what in ("connection", "segment")):
+            return f"it refuses connections or segments at its limit of {self.limit} open files"
+        return ""
 
     def note_refusal(self, what: str) -> None:
         """Count a refusal, and log it at a limited rate."""

@@ -134,7 +134,7 @@ class Parts(QuorumParts):
         own = Own(self.node_id, formed.cluster_id, settings.advertised_address(port))
         transaction_s_max = settings.transaction_max_timeout_ms / 1000
         self.sdk_doors = SdkDoors(
-            own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer, doors.budgets.files.users_max
+            own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer, self.budgets.files.users_max
         )
         self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_doors)
         metrics.registry.register(self.group_metrics)
@@ -280,7 +280,7 @@ class Parts(QuorumParts):
             chance=self._doors.chance,
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
-            check_limit=partial(check_replica_limit, self.manager, self._doors.budgets.files),
+            check_limit=partial(check_replica_limit, self.manager, self.budgets.files),
         )
         self.audit = self._make_audit(topics)
         metrics.add_gauges(self.audit)
@@ -318,7 +318,7 @@ class Parts(QuorumParts):
             configs=ConfigsApi(manager=self.manager, door=door, settings=settings),
             producer_ids=producer_ids,
             describe=describe,
-            memory=self._doors.budgets.memory,
+            memory=self.budgets.memory,
             metrics=metrics,
             settings=settings,
         )

@@ -92,6 +92,8 @@ class QuorumParts(ABC):
         self._reporting: asyncio.Task[None] | None = None
         self._settings = settings
         self._doors = doors
+        self.budgets = doors.budgets
+        self._logged_leader: tuple[int, int] | None = None  # with its term
         self.node_id = BrokerId(formed.node_id)
         self.generation = formed.generation
         self._raft = Path(settings.data) / formed.generation.directory
@@ -283,6 +285,9 @@ class QuorumParts(ABC):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
 
     async def _dial_controller(self, leader: int) -> Link:
+        if self._logged_leader != (leader, self.quorum.term):
+            self._logged_leader = leader, self.quorum.term
+            log.info("quorum.leader", leader=leader, term=self.quorum.term)
         if leader == self.node_id:
             return LocalLink(self.controller, self.node_id)
         voter = self._address_of(leader)

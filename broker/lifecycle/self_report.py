@@ -87,6 +87,9 @@ class SelfReport:
             sealed=parts.seal.level == parts.cluster_level() > 1,
             open_level=level_to_use(parts.manager.image),
             tls=self._describe_tls(),
+            offline_replicas=len(parts.manager.offline),
+            offline_reason=str(next(iter(parts.manager.offline.values()), "")),
+            files_problem=parts.budgets.files.problem(),
         )
 
     def view(self) -> View:

@@ -11,11 +11,17 @@ from array import array
 from collections.abc import Callable, Mapping
 from heapq import nlargest
 
+import structlog
+
 from ottla.raft.metadata.image import MetadataImage
 
 from .metrics import BUCKETS_S, Metrics
 
 STEPS = 180
+log = structlog.get_logger(__name__)
+
+STALL_S = 0.5
+"""A delay of the event loop after which the quorum may elect another leader."""
 STEP_S = 5.0
 TOPICS_MAX = 200
 """So many topics are remembered: those with the most bytes."""
@@ -120,6 +126,8 @@ class History:
             await asyncio.sleep(STEP_S)
             now_s = loop.time()
             self._metrics.loop_lag.observe(max(0.0, now_s - due_s))
+            if now_s - due_s > STALL_S:
+                log.warning("node.stalled", seconds=round(now_s - due_s, 1), hint="Check its CPU and memory.")
             self.note(now_s - before_s)
             before_s = now_s
 

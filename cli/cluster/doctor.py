@@ -212,6 +212,12 @@ def _node(node: "NodeDescription") -> Iterator[Finding]:
         )
     if details is not None:
         yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
+        if details.files_problem:
+            then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
+            yield Finding(ERROR, f"{name}: {details.files_problem}.", then)
+        if count := details.offline_replicas:
+            what = f"{name} has {count:,} offline replica{'s' * (count > 1)}: {details.offline_reason.rstrip('.')}."
+            yield Finding(ERROR, what, "Its log names each of them with partition.offline.")
 
 
 def _disk(name: str, room_bytes: int) -> Iterator[Finding]:

@@ -82,8 +82,8 @@ class Storage(Protocol):
         """
         ...
 
-    def admit_segments(self, count: int, *, is_new_log: bool = False) -> None:
-        """Raise OSError (EMFILE) unless ``count`` more files may stay open, one for each segment."""
+    def admit_segments(self, directory: Path, count: int, *, is_new_log: bool = False) -> None:
+        """Raise OSError (EMFILE) unless the log in ``directory`` may keep ``count`` more segments open."""
         ...
 
     def read_bytes(self, path: Path) -> bytes:
@@ -275,7 +275,7 @@ def _write_groups(parts: Sequence[Buffer]) -> Iterator[list[memoryview]]:
 class SystemStorage:
     """Files of the operating system. ``admit`` decides ``admit_segments``; by default there is no limit."""
 
-    def __init__(self, admit: Callable[[int, bool], None] = lambda count, is_new_log: None) -> None:
+    def __init__(self, admit: Callable[[Path, int, bool], None] = lambda directory, count, is_new_log: None) -> None:
         self._admit = admit
         self._descriptors: set[int] = set()
 
@@ -284,9 +284,9 @@ class SystemStorage:
         """The number of files that were opened here, and are not closed yet."""
         return len(self._descriptors)
 
-    def admit_segments(self, count: int, *, is_new_log: bool = False) -> None:
+    def admit_segments(self, directory: Path, count: int, *, is_new_log: bool = False) -> None:
         """See Storage.admit_segments."""
-        self._admit(count, is_new_log)
+        self._admit(directory, count, is_new_log)
 
     def open(self, path: Path, *, create: bool = False) -> SystemFile:
         """See Storage.open."""

@@ -137,7 +137,7 @@ class PartitionLog(LogWriter):
         if not active.size_bytes or not self._segments.is_old(now_ms, now_ms):
             return False
         with self._shared.guarded():
-            self._storage.admit_segments(1)
+            self._storage.admit_segments(self.directory, 1)
             if active.cut_unsynced:
                 active.sync()  # see SegmentList.roll_if_needed
             self._segments.roll()

@@ -104,7 +104,7 @@ def base_offset_in(name: str, suffix: str) -> Offset | None:
 def _open_segments(storage: Storage, directory: Path, names: Iterable[str], index_interval_bytes: int) -> list[Segment]:
     bases = [base for name in names if (base := base_offset_in(name, LOG_SUFFIX)) is not None]
     with_aborted = {base_offset_in(name, TXN_INDEX_SUFFIX) for name in names}
-    storage.admit_segments(len(bases) or 1, is_new_log=not bases)
+    storage.admit_segments(directory, len(bases) or 1, is_new_log=not bases)
     return [
         Segment(
             storage,

@@ -75,7 +75,7 @@ class SegmentList:
             )
         ):
             return False
-        self._storage.admit_segments(1)
+        self._storage.admit_segments(self._directory, 1)
         if active.cut_unsynced:
             # This rare sync is awaited, because after a power failure the cut-off bytes could be back in this segment,
             # followed by the new one.

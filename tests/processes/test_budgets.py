@@ -13,7 +13,7 @@ from ottla.client.errors import OttlaError
 from tests.certificates import node_files, trusting
 
 from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak, status_bytes
-from .harness import Cluster, NodeProcess, is_ready, with_file_limit
+from .harness import Cluster, NodeProcess, is_ready, ottla, with_file_limit
 
 pytestmark = pytest.mark.processes
 
@@ -122,6 +122,9 @@ async def test_clients_and_partitions_beyond_the_limit_of_files_are_refused(tmp_
                 await fill()
             assert served["segments"] >= 8
             await producer.send(SINK, b"into a segment that exists", partition=1)
+            await admin.set_offsets("first-group", "earliest", topics=SINK)  # its internal topic gets files
+        doctor = await asyncio.to_thread(ottla, "doctor", "--servers", node.address)
+        assert (doctor.returncode, "limit of 256 open files" in doctor.stdout) == (1, True)
         await admin.delete_topic(SINK)
 
         async def has_files() -> bool:

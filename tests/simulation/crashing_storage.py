@@ -426,7 +426,7 @@ class CrashingStorage:
         node = self._find(path)
         return node.modified_ms if isinstance(node, _FileNode) else None
 
-    def admit_segments(self, count: int, *, is_new_log: bool = False) -> None:
+    def admit_segments(self, directory: Path, count: int, *, is_new_log: bool = False) -> None:
         pass
 
     def boot_id(self) -> str | None:

@@ -41,7 +41,7 @@ async def show_cluster(door: RestDoor, query: Nothing) -> ClusterState:
         bytes_out_per_s=rate(now, lambda look: look.bytes_out),
         records_per_s=rate(now, lambda look: sum(topic.records_in for topic in look.topics.values())),
         lag=sum(lag for topic in now.topics.values() for lag in topic.groups.values()),
-        problems=list(_problems(nodes, image))[:PROBLEMS_MAX],
+        problems=[*_node_problems(described), *_problems(nodes, image)][:PROBLEMS_MAX],
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
     )
 
@@ -69,6 +69,17 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
         uptime_s=None if details is None else details.uptime_s,
         quorum_lag=lag,
     )
+
+
+def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
+    for details in (node.details for node in cluster.nodes if node.details is not None):
+        name = f"n{details.node_id}"
+        if details.files_problem:
+            hint = "Raise its limit of open files, and restart it."
+            yield Finding("OTTLA-FILE-LIMIT", f"{name}: {details.files_problem}.", hint, name)
+        if details.offline_replicas:
+            text = f"{name} has offline replicas ({details.offline_replicas}): {details.offline_reason.rstrip('.')}."
+            yield Finding("OTTLA-REPLICAS-OFFLINE", text, "Read its log.", name)
 
 
 def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
