@@ -94,7 +94,7 @@ class Housekeeper:
         self._must_rest = must_rest
         self._make_room = make_room
         self._cleaning: PartitionLog | None = None
-        self._uncleanable: dict[TopicPartition, str] = {}  # damaged logs; tried again after the next start
+        self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
@@ -220,6 +220,7 @@ class Housekeeper:
     async def clean(self) -> None:
         """Compact every log that is due, the dirtiest first."""
         await self.empty_garbage()
+        self._uncleanable = [each for each in self._uncleanable if self._high_watermark(each) is not None]
         tried: set[TopicPartition] = set()
         while not self._must_rest() and (found := self._dirtiest(tried)) is not None:
             partition_log, plan = found
@@ -235,7 +236,8 @@ class Housekeeper:
         due: list[tuple[PartitionLog, CleaningPlan]] = []
         for partition_log in self._logs.logs():
             name, config = partition_log.topic_partition, partition_log.config
-            if config.compacts and not config.is_restoring and name not in tried and name not in self._uncleanable:
+            is_skipped = config.is_restoring or name in tried or partition_log in self._uncleanable
+            if config.compacts and not is_skipped:
                 self._roll_if_old(partition_log)
                 plan = self._plan(partition_log)
                 if plan is not None and plan.is_due:
@@ -270,7 +272,7 @@ class Housekeeper:
         try:
             return await self._clean(partition_log, plan)
         except CorruptBatch as error:
-            self._uncleanable[name] = str(error)
+            self._uncleanable.append(partition_log)
             log.error("log.uncleanable", partition=str(name), problem=str(error))
         except LogError as error:
             log.warning("cleaning.failed", partition=str(name), problem=str(error))

@@ -203,6 +203,19 @@ def test_damaged_records_leave_a_log_uncleaned_and_say_so() -> None:
     drive(keeper.clean())
 
 
+def test_the_log_that_replaces_a_damaged_one_is_cleaned() -> None:
+    storage = CrashingStorage()
+    manager, log = filled(storage)
+    storage._find(log.segments[0].path).current[120] ^= 1  # type: ignore[union-attr, index, operator]
+    keeper = housekeeper_of(manager, storage, lambda each: each.log_end_offset if each is log else None)
+    drive(keeper.clean())
+    keeper._storage = storage = CrashingStorage()
+    keeper._logs, log = filled(storage)
+    drive(keeper.clean())
+    gauges = {name: value for name, _, value in keeper.gauges()}
+    assert (gauges["ottla_log_uncleanable"], gauges["ottla_log_cleanings"]) == (0, 1)
+
+
 def test_a_full_disk_stops_a_cleaning_and_nothing_else() -> None:
     storage = CrashingStorage()
     manager, log = filled(storage)
