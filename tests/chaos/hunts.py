@@ -15,21 +15,21 @@ SMALL_FETCHES = {"replica_fetch_max_bytes": 512}
 
 HUNTS: dict[str, Hunt] = {
     "deletion_told_before_written": Hunt(
-        "kill-all,comeback", workload="deletion", seconds=40.0, seed=0, found_by="came-back", median=1.0
+        "kill-all,comeback", workload="deletion", seconds=40.0, seed=88, found_by="came-back", median=1.0
     ),
     "segment_young_after_restart": Hunt(
-        "kill-all,rolling", workload="deletion", seconds=40.0, seed=5, found_by="outlived"
+        "kill-all,rolling", workload="deletion", seconds=40.0, seed=0, found_by="outlived"
     ),
     "deleted_topic_stays_on_disk": Hunt("kill", workload="deletion", seed=0, found_by="files of removed replicas"),
-    "ack_before_sync": Hunt("power-all,slowdisk", workload="flush", seed=5, found_by="leader completeness"),
+    "ack_before_sync": Hunt("power-all,slowdisk", workload="flush", seed=10, found_by="leader completeness"),
     "ack_early": Hunt("kill,partition", seed=0, found_by="ISR completeness", median=1.0),
     "below_min_insync": Hunt("fall,last-one", nodes=5, seed=0, found_by="ISR completeness", median=1.0),
     "read_past_high_watermark": Hunt(
         "kill,partition,frozen-view", seed=2, found_by="duplicate, inconsistent-offsets", median=2.0
     ),
-    "no_maximal_isr": Hunt("stale-join", seconds=30.0, seed=0, found_by="ISR completeness", median=1.0),
+    "no_maximal_isr": Hunt("stale-join", seconds=30.0, seed=2, found_by="ISR completeness", median=1.0),
     "isr_counted_before_committed": Hunt("lagging-leader", seed=1, found_by="leader completeness", median=3.0),
-    "isr_joins_behind": Hunt("kill-while-cut,kill,slowdisk", seed=21, found_by="ISR completeness", median=1.0),
+    "isr_joins_behind": Hunt("kill-while-cut,kill,slowdisk", seed=6, found_by="ISR completeness", median=1.0),
     "truncate_to_high_watermark": Hunt(
         "kill,kill-all,kill-while-cut", seed=0, found_by="leader completeness", median=1.0
     ),
@@ -39,7 +39,7 @@ HUNTS: dict[str, Hunt] = {
     "sent_is_held": Hunt("kill,delay,partition", seed=1, found_by="ISR completeness", median=2.0),
     "truncate_to_zero_epoch": Hunt("partition,pause,frozen-view", seed=0, found_by="whole again in time"),
     "acks_survive_epochs": Hunt(
-        "comeback", seconds=30.0, seed=8, found_by="inconsistent-offsets, lost-write", median=3.0
+        "comeback", seconds=30.0, seed=4, found_by="inconsistent-offsets, lost-write", median=3.0
     ),
     "no_epoch_fencing": Hunt("comeback", seconds=30.0, nodes=5, seed=6, found_by="a fetch counts in its epoch"),
     "deposed_leads_on": Hunt("pause,frozen-view", seed=0, found_by="whole again in time", median=1.0),
@@ -49,11 +49,11 @@ HUNTS: dict[str, Hunt] = {
     ),
     "latest_before_epoch_start": Hunt("kill,pause,partition", seed=0, found_by="latest offset", median=1.0),
     "isr_no_cas": Hunt("lagging-leader,kill-while-cut,stale-join"),
-    "isr_takes_stale_incarnation": Hunt("stale-join", seconds=30.0, seed=0, found_by="ISR completeness", median=3.0),
-    "isr_takes_fenced": Hunt("kill,pause,stale-join,delay", seed=0, found_by="ISR completeness", median=4.0),
-    "no_unclean_shutdown_check": Hunt("power,last-one", seed=3, found_by="ISR completeness", median=4.0),
-    "boot_id_ignored": Hunt("power,last-one", seed=3, found_by="leader completeness"),
-    "elr_not_kept": Hunt("fall", nodes=5, seed=6, found_by="leader completeness"),
+    "isr_takes_stale_incarnation": Hunt("stale-join", seconds=30.0, seed=2, found_by="ISR completeness", median=3.0),
+    "isr_takes_fenced": Hunt("kill,pause,stale-join,delay", seed=18, found_by="ISR completeness", median=4.0),
+    "no_unclean_shutdown_check": Hunt("power,last-one", seed=0, found_by="ISR completeness", median=4.0),
+    "boot_id_ignored": Hunt("power,last-one", seed=0, found_by="leader completeness"),
+    "elr_not_kept": Hunt("fall", nodes=5, seed=2, found_by="leader completeness"),
     "unclean_election": Hunt("fall", nodes=5, seed=0, found_by="leader completeness"),
     "leader_epoch_kept": Hunt("kill,pause", seed=0, found_by="whole again in time"),
     "incarnation_resumes": Hunt("failpoint,kill,rolling", seed=0, found_by="no fenced member of the ISR"),
@@ -66,22 +66,22 @@ HUNTS: dict[str, Hunt] = {
     "raft_counts_unsynced": Hunt("swap", workload="meta", seed=1, found_by="equal images"),
     "raft_answers_before_sync": Hunt("swap", workload="meta", seed=0, found_by="not-linearizable"),
     "raft_sync_skipped": Hunt("swap", workload="meta", seed=2, found_by="not-linearizable, equal images"),
-    "raft_votes_twice": Hunt("slow-election", workload="meta", nodes=5, seed=1, found_by="one leader in a term"),
+    "raft_votes_twice": Hunt("slow-election", workload="meta", nodes=5, seed=0, found_by="one leader in a term"),
     "vote_not_persisted": Hunt("slow-election", workload="meta", nodes=5),
     "term_not_persisted": Hunt("kill-all,kill,swap", workload="meta"),
-    "barrier_without_majority": Hunt("depose", workload="meta", rate=60.0, seed=66, found_by="not-linearizable"),
+    "barrier_without_majority": Hunt("depose", workload="meta", rate=60.0, seed=17, found_by="not-linearizable"),
     "request_executed_twice": Hunt(
         "kill,partition,delay,transfer",
         workload="meta",
-        seed=54,
+        seed=59,
         found_by="one result for a request",
     ),
     "result_of_another_request": Hunt(
-        "kill,partition,delay,transfer", workload="meta", seed=17, found_by="not-linearizable"
+        "kill,partition,delay,transfer", workload="meta", seed=2, found_by="not-linearizable"
     ),
     "snapshot_keeps_old_image": Hunt("partition,pause,kill", settings=SNAPSHOTS, seed=0, found_by="equal images"),
     "roles_missed_in_snapshot": Hunt(
-        "partition,pause,frozen-view", settings=SNAPSHOTS, seed=16, found_by="whole again in time"
+        "partition,pause,frozen-view", settings=SNAPSHOTS, seed=44, found_by="whole again in time"
     ),
     "observer_serves_uncommitted": Hunt(
         "partition,pause,swap", workload="meta", observers=1, seed=1, found_by="equal images"
@@ -101,8 +101,8 @@ HUNTS: dict[str, Hunt] = {
     ),
     "cleaner_drops_newest": Hunt("kill", workload="compact", seed=0, found_by="lost-key, views-differ"),
     "cleans_above_high_watermark": Hunt("kill,partition,comeback,pause", workload="compact", rate=60.0),
-    "tombstone_goes_at_once": Hunt("kill", workload="compact", rate=40.0, seed=3, found_by="lost-key"),
-    "swap_undone_half": Hunt("power,failpoint", workload="compact", rate=40.0, seed=2, found_by="lost-key"),
+    "tombstone_goes_at_once": Hunt("kill", workload="compact", rate=40.0, seed=15, found_by="lost-key"),
+    "swap_undone_half": Hunt("power,failpoint", workload="compact", rate=40.0, seed=3, found_by="lost-key"),
     "cut_and_swapped_back": Hunt("kill,partition,comeback,pause", workload="compact", rate=60.0),
     "retention_above_high_watermark": Hunt(
         "kill,partition,pause,delay", workload="compact", rate=120.0, seed=0, found_by="offsets in order"
@@ -124,7 +124,7 @@ HUNTS: dict[str, Hunt] = {
     ),
     "given_before_let_go": Hunt("coordinator", workload="group", seed=0, found_by="two-owners"),
     "silence_lets_go": Hunt("coordinator", workload="group", seed=0, found_by="two-owners"),
-    "fenced_heartbeat_accepted": Hunt("coordinator", workload="group", seed=2, found_by="slow-settle"),
+    "fenced_heartbeat_accepted": Hunt("coordinator", workload="group", seed=4, found_by="slow-settle"),
     "classic_session_never_ends": Hunt("coordinator", workload="group", seed=1, found_by="slow-settle"),
     "commits_what_is_fetched": Hunt("coordinator", workload="group", seed=0, found_by="commit-past-handled"),
     "commits_what_was_lost": Hunt("coordinator", workload="group", seed=1, found_by="commit-unowned"),

@@ -6,8 +6,8 @@ SHORT_SESSIONS = {"group_consumer_session_timeout_ms": 3000}
 """With this setting, a member that is cut off is removed before its transaction times out."""
 
 TXN_HUNTS: dict[str, Hunt] = {
-    "txn_answered_early": Hunt("coordinator", workload="txn", seed=2, found_by="int-poll-skip, lost-write, poll-skip"),
-    "deposed_txn_coordinator_acks": Hunt("coordinator", workload="txn", seed=6, found_by="G1a"),
+    "txn_answered_early": Hunt("coordinator", workload="txn", seed=3, found_by="int-poll-skip, lost-write, poll-skip"),
+    "deposed_txn_coordinator_acks": Hunt("coordinator", workload="txn", seed=0, found_by="G1a"),
     "prepare_forgotten": Hunt(
         "failpoint@transaction.decided.before", workload="txn", seed=0, found_by="every transaction ends"
     ),
@@ -37,17 +37,17 @@ TXN_HUNTS: dict[str, Hunt] = {
     "sdk_leaves_it_open": Hunt("kill,delay", workload="txn", seed=0, found_by="G1a, inconsistent-offsets, lost-write"),
     "sdk_goes_on_after_unknown": Hunt("fall,coordinator,held-request@end_transaction", workload="txn"),
     "fence_drops_prepare": Hunt("partition", workload="txn", rate=60.0, seed=0, found_by="every transaction ends"),
-    "txn_epoch_not_raised": Hunt("held-request@end_transaction", workload="txn", rate=60.0, seed=0, found_by="G1a"),
-    "late_end_accepted": Hunt("held-request@end_transaction", workload="txn", rate=60.0, seed=4, found_by="G1a"),
+    "txn_epoch_not_raised": Hunt("held-request@end_transaction", workload="txn", rate=60.0, seed=1, found_by="G1a"),
+    "late_end_accepted": Hunt("held-request@end_transaction", workload="txn", rate=60.0, seed=2, found_by="G1a"),
     "next_id_not_written": Hunt("coordinator,last-epochs", workload="txn"),
     "no_verification": Hunt("delay", workload="txn", seed=0, found_by="every transaction ends"),
     "deposed_coordinator_verifies": Hunt("coordinator", workload="txn"),
     "marker_tears_all_tickets": Hunt("delay", workload="txn"),
     "unknown_topic_is_gone": Hunt("delay", workload="txn", rate=60.0),
-    "marker_repeat_refused": Hunt("held-request,kill", workload="txn", seed=3, found_by="every transaction ends"),
+    "marker_repeat_refused": Hunt("held-request,kill", workload="txn", seed=17, found_by="every transaction ends"),
     "marker_repeat_answered_early": Hunt("lagging-leader,held-request@markers", workload="txn", nodes=5),
     "marker_epoch_equal_ok": Hunt(
-        "held-request@markers", workload="txn", rate=150.0, seed=0, found_by="G1a, precommitted-read"
+        "held-request@markers", workload="txn", rate=150.0, seed=4, found_by="G1a, precommitted-read"
     ),
     "marker_skipped_if_empty": Hunt("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
     "ticket_survives_marker": Hunt("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
