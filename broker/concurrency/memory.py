@@ -22,6 +22,7 @@ KEPT_BYTES = 32 << 20
 GROWTH_BYTES = KEPT_BYTES + (16 << 20)
 """Free memory is returned when the process has grown by so much."""
 GARBAGE_BYTES = 48 << 20
+"""Garbage is collected when the process is so much larger than expected."""
 USED_BYTES_MIN = 8 << 20
 """A node whose clients use less has no load."""
 CHECK_S = 5.0
@@ -51,22 +52,24 @@ async def return_freed_memory(budget: MemoryBudget, collect_garbage: Callable[[]
         trim, smallest = ctypes.CDLL(None).malloc_trim, _resident_bytes()
     except (OSError, AttributeError):  # not glibc on Linux
         return
-    trimmed = at_rest = collected = smallest  # sizes after these events
+    trimmed = at_rest = collected = smallest  # the size after the last trim, before the load, and after a collection
     for check in count():
         await next_tick(CHECK_S)
-        trimmed, is_loaded = min(trimmed, now := _resident_bytes()), budget.used > USED_BYTES_MIN
-        has_ended = not is_loaded and budget.peak > USED_BYTES_MIN
-        if has_ended or now > (trimmed if check % CHECKS_PER_TRIM else smallest) + GROWTH_BYTES:
+        trimmed = min(trimmed, now := _resident_bytes())
+        is_loaded, was_loaded = budget.used > USED_BYTES_MIN, budget.peak > USED_BYTES_MIN
+        has_grown = now > (trimmed if check % CHECKS_PER_TRIM else smallest) + GROWTH_BYTES
+        if has_grown or (was_loaded and not is_loaded):
             await asyncio.to_thread(trim, 0)
             trimmed = _resident_bytes()
-        allowed = max(collected, at_rest + budget.limit) if is_loaded else at_rest
-        if budget.peak > USED_BYTES_MIN and trimmed > allowed + GARBAGE_BYTES:
+        expected = max(collected, at_rest + budget.limit) if is_loaded else at_rest
+        if was_loaded and trimmed > expected + GARBAGE_BYTES:
             collect_garbage()
             await asyncio.to_thread(trim, 0)
             trimmed = collected = _resident_bytes()
-            at_rest = at_rest if is_loaded else trimmed
         if not is_loaded:
-            budget.peak, collected = budget.used, at_rest
+            budget.peak, collected = budget.used, 0
+            if not was_loaded or trimmed > at_rest + GARBAGE_BYTES:  # it has changed for other reasons
+                at_rest = trimmed
 
 
 def _resident_bytes() -> int:

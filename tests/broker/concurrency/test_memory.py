@@ -3,8 +3,12 @@
 import platform
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
+
+from ottla.broker.concurrency import memory
+from ottla.broker.concurrency.memory_budget import MemoryBudget
 
 PROGRAM = """
 import resource, sys
@@ -31,3 +35,30 @@ def test_large_messages_need_new_pages_only_once():
         return int(subprocess.run(command, capture_output=True, text=True, check=True).stdout)
 
     assert faults("keep") < 100 < faults("do not")
+
+
+@pytest.mark.parametrize(
+    ("steps", "collections"),
+    [
+        ([(0, 70), (100, 300), (100, 300), (0, 200), (0, 110)], [3]),  # when the load has ended
+        ([(0, 70), (100, 300), (100, 400), (100, 400)], [2]),  # before the budget is exceeded
+        ([(0, 70), (100, 100), (0, 100)], []),  # it is not worth the pause
+        ([(0, 70), (0, 200), (20, 210), (0, 210)], []),  # the node has got many partitions
+    ],
+)
+async def test_garbage_is_collected_only_if_clients_have_left_much(steps, collections, monkeypatch) -> None:
+    """Each step has the megabytes that clients use, and the size of the process."""
+    budget, trims, collected, at = MemoryBudget(256 << 20), [], [], [-1]
+
+    async def next_tick(seconds: float) -> None:
+        at[0] += 1
+        if at[0] == len(steps):
+            raise TimeoutError
+        budget.change((steps[at[0]][0] << 20) - budget.used)
+
+    monkeypatch.setattr(memory, "next_tick", next_tick)
+    monkeypatch.setattr(memory, "_resident_bytes", lambda: steps[max(0, at[0])][1] << 20)
+    monkeypatch.setattr(memory.ctypes, "CDLL", lambda name: SimpleNamespace(malloc_trim=trims.append))
+    with pytest.raises(TimeoutError):
+        await memory.return_freed_memory(budget, lambda: collected.append(at[0]))
+    assert (collected, len(trims) > len(collected)) == (collections, True)
