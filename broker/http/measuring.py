@@ -41,7 +41,7 @@ def measuring(metrics: RequestMetrics) -> Middleware:
         if request.path.startswith(NOT_MEASURED):
             return await handler(request)
         resource = request.match_info.route.resource
-        api = "none" if resource is None else f"{request.method} {resource.canonical}"
+        api = "none" if resource is None else f"{request.method}:{resource.canonical}"  # some parsers split at spaces
         client = _Client(request.remote or "", ANONYMOUS, request.headers.get("User-Agent", "")[:100])
         timing = Timing(metrics.of("http", api), client, metrics.now_s(), dict(request.match_info))
         try:

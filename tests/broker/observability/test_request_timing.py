@@ -295,7 +295,7 @@ def test_what_is_slow(slow_ms, api, times, is_slow):
 def test_long_polls_are_requests_that_exist():
 
     known = {key.name.lower() for key in ApiKey} | {kind.__struct_config__.tag for kind in get_args(Request)}
-    assert known | {" ".join(route) for route in ROUTES} >= request_metrics.LONG_POLLS
+    assert known | {":".join(route) for route in ROUTES} >= request_metrics.LONG_POLLS
 
 
 def test_the_log_is_rate_limited_and_counts_what_it_leaves_out():
@@ -382,12 +382,12 @@ def test_a_node_logs_who_was_slow_in_each_protocol(monkeypatch):
     assert logged >= {
         *(("kafka", api, client) for api in ("produce", "fetch") for client in ("fast", "general")),
         ("sdk", "produce", "Ottla"),
-        ("http", "POST /v1/topics/{topic}/records", "Python-urllib"),
+        ("http", "POST:/v1/topics/{topic}/records", "Python-urllib"),
     }
     assert {(line["user"], line["host"]) for line in slow if line["protocol"] != "node"} == {
         ("User:ANONYMOUS", "127.0.0.1")
     }
     for phase in ("queue", "local", "remote", "send", "total"):
         assert (counts["kafka", "produce", phase], counts["kafka", "fetch", phase]) == (2, 2)
-    assert ("http", "GET /v1/stream", "total") not in counts, "a stream is no slow request"
+    assert ("http", "GET:/v1/stream", "total") not in counts, "a stream is no slow request"
     assert syncs["partitions"] >= 4, "each of the four writes has waited for a sync"
