@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
@@ -286,8 +287,10 @@ async def _open_stream(
 
 
 def _is_hang_up(error: BaseException) -> bool:
-    """Return whether the node closed the connection. The system may report that as a reset."""
+    """Return whether the node closed the connection, with a TLS alert or without. That may come as a reset."""
     resets = (errno.ECONNRESET, errno.EPIPE)
+    if re.search(r"_ALERT_(UNKNOWN_CA|\w*CERTIFICATE|DECRYPT_ERROR)", str(error)):
+        return True
     return isinstance(error, aiohttp.ServerDisconnectedError) or getattr(error, "errno", None) in resets
 
 
