@@ -79,7 +79,7 @@ def exchange(address: str, partitions: range) -> set[bytes]:
     for number in partitions:
         producer.produce("t", b"%d" % number, partition=number)
     assert producer.flush(30) == 0
-    consumer = Consumer({"bootstrap.servers": address, "group.id": "g"})
+    consumer = Consumer({"bootstrap.servers": address, "group.id": "g", "enable.auto.commit": False})
     consumer.assign([TopicPartition("t", number, 0) for number in partitions])
     found: set[bytes] = set()
     while len(found) < len(partitions):

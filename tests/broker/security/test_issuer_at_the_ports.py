@@ -70,7 +70,7 @@ def test_entries_for_roles_count_at_each_port(company: Company, roles: tuple[str
     status, body = company.get("/v1/session?operation=read&resource=topic:orders", token)
     assert (status, json.loads(body)) == (
         200,
-        {"user": "bob", "roles": sorted(roles), "mode": "on", "allowed": may},
+        {"user": "bob", "roles": sorted(roles), "mode": "on", "tls_required": True, "allowed": may},
     )
     assert company.get("/v1/topics/orders/records", token)[0] == (200 if may else 403)
     with sync.connect(company.servers, token=token) as client:

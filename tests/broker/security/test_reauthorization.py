@@ -512,8 +512,8 @@ KINDS = {
     "HTTP events that were read ahead": Kind(http_events_that_were_read_ahead, *READ_TOPIC),
     "HTTP read": Kind(http_read, *READ_TOPIC),
     "HTTP search": Kind(http_search, *READ_TOPIC),
-    "query of a streams application": Kind(streams_query, "read", "group", CLUSTER),
-    "events of a streams application": Kind(streams_events, "read", "group", CLUSTER),
+    "query of a streams application": Kind(streams_query, "read", "group", GROUP),
+    "events of a streams application": Kind(streams_events, "read", "group", GROUP),
     "a connector's slow body": Kind(connector_with_a_slow_body, "alter", "cluster", "may not alter cluster"),
 }
 
