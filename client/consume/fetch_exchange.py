@@ -185,9 +185,10 @@ class FetchExchange:
         offset, log_start, start = partition.fetch_offset, result.log_start_offset, partition.start
         assert offset is not None
         never_read = isinstance(start, int) and offset == start and not partition.has_read
-        if never_read and log_start is not None and offset > log_start:
+        is_beyond_end = log_start is not None and offset > log_start
+        if never_read and is_beyond_end:
             self._mute(partition, BEYOND_END_PAUSE_S)  # start beyond the end: wait until the log reaches it
-        elif start == EARLIEST and not partition.has_read:
+        elif start == EARLIEST and not partition.has_read and not is_beyond_end:
             partition.jump(None, EARLIEST)  # the log start moved since the lookup
         elif self._options.auto_offset_reset == "error":
             error.hint = OUT_OF_RANGE_HINT

@@ -240,6 +240,10 @@ class Partition:
         self.moved_to(offset)
         self.restart_at = offset
 
+    def restart_as(self, start: str | int) -> None:
+        """Treat an offset that is out of range as a new partition with this ``start`` does."""
+        self.start, self._has_read = start, False
+
     def forget_epochs(self) -> None:
         """Omit the last fetched epoch from the next request."""
         self.trail.begin(self.fetch_offset, None)

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ottla.log.model import Offset, TopicId, TopicPartition
+from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.records import AT_TIME, EARLIEST, LATEST, OffsetResult
 
@@ -63,6 +63,26 @@ class Places(ABC):
         self._given_back += len(self._filling) - len(kept)
         self._filling[:] = kept  # a batch that another task is waiting for continues there, too
         self._fetcher.seek(target, Offset(offset))
+
+    def continue_at(self, partition: int, offset: int, leader_epoch: int | None = None, *, waits: bool = False) -> None:
+        """Continue where another reader has stopped, whose last record had ``leader_epoch``. Nodes use this.
+
+        Reading raises an error if the log does not have the offset, or has diverged before it. With ``waits``, an
+        offset beyond the end is awaited instead.
+        """
+        check_offset(offset)
+        target = self._partition(partition)
+        target.trail.begin(Offset(offset), None if leader_epoch is None else LeaderEpoch(leader_epoch))
+        self._fetcher.seek(target, Offset(offset))
+        target.restart_as(offset if waits else LATEST)  # only EARLIEST skips deleted records without an error
+
+    def leader_epoch(self, partition: int, offset: int) -> int | None:
+        """Return the leader epoch of a record that was just read, or None if it is not known. Nodes use this."""
+        return self._partition(partition).trail.before(offset + 1)
+
+    def failure(self, partition: int) -> OttlaError | None:
+        """Return the error that has stopped a partition, or None. Nodes use this."""
+        return self._partition(partition).failure
 
     def pause(self, *partitions: int) -> None:
         """Return no more records of these partitions until ``resume``. Without arguments it pauses all."""

@@ -306,6 +306,16 @@ async def test_a_start_beyond_the_end_waits_for_the_log_to_get_there() -> None:
             assert offsets(await take(consumer, 2)) == [6, 7]
 
 
+async def test_a_seek_beyond_the_end_does_not_restart_at_the_beginning() -> None:
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        fill(cluster.create("t"), 0, 4)
+        async with client.consumer("t", start="earliest") as consumer:
+            await consumer.seek("t", 0, 6)
+            with pytest.raises(RequestFailed) as caught:
+                await take(consumer, 1)
+            assert caught.value.code == "OTTLA-OFFSET-OUT-OF-RANGE"
+
+
 async def test_a_truncated_log_is_told_and_can_be_read_on() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")

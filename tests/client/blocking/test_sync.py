@@ -35,7 +35,8 @@ PAIRS = [
     (queue.Queue, sync.Queue),
 ]
 NOT_FOR_USERS = {
-    consumer.Consumer: {"take_back", "decode_elsewhere", "stretches_to_end", "limit_memory"},
+    consumer.Consumer: {"take_back", "decode_elsewhere", "stretches_to_end", "limit_memory"}
+    | {"continue_at", "leader_epoch", "failure"},
     group_consumer.GroupConsumer: {"take_lease", "lease_moved", "show", "decode_elsewhere", "take_part"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
     queue.Queue: {"settle"},
