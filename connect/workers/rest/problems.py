@@ -49,6 +49,9 @@ async def body_of(request: web.Request) -> dict[str, Any]:
 async def problems(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert errors to responses. Bugs are logged."""
     try:
+        is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
+        if is_dry and request.method not in ("GET", "HEAD"):
+            return _problem(400, Refused(400, "dry_run is not supported; nothing was changed."))
         return await handler(request)
     except web.HTTPException as error:
         if error.status < 400:
