@@ -25,6 +25,7 @@ from .concurrency.budgets import Budgets
 from .config import Settings
 from .control.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
 from .http.console_pages import ConsolePages
+from .http.event_format import retry_reconnects
 from .http.guard import note_speech
 from .http.logins.client_streams import ClientStreams
 from .http.logins.entrance import Entrance, current_caller
@@ -89,6 +90,17 @@ def _by_the_table(handlers: "Handlers") -> Handler:
     return partial(answer, handlers.rest)
 
 
+@web.middleware
+async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Refuse a change with ``dry_run`` that would be made anyway. The table of the REST API checks its own requests."""
+    if request.method not in ("GET", "HEAD") and (resource := request.match_info.route.resource) is not None:
+        is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
+        if is_dry and (request.method, resource.canonical) not in REST:
+            detail = f"{request.method} {request.path} does not support dry_run; nothing was changed"
+            return problem(400, "OTTLA-INVALID-REQUEST", detail, hint="See docs/http.md.")
+    return await handler(request)
+
+
 class HttpDoor:
     """The HTTP listener.
 
@@ -125,10 +137,12 @@ class HttpDoor:
         return web.Application(
             middlewares=[
                 within_budget(self._budgets.memory, self._settings.stream_send_timeout_ms / 1000),
+                retry_reconnects,
                 measuring(self._metrics.by_request),
                 note_speech(lambda: listener.guard),
                 problems,
                 self._entrance.handle,
+                _refuse_dry_runs,
             ],
             client_max_size=self._settings.frame_bytes_max,
         )

@@ -13,23 +13,21 @@ import structlog
 from aiohttp import web
 
 from ottla.client.cluster.streamed_responses import write_while_read
-from ottla.client.consumer import Consumer, ConsumerRecord
+from ottla.client.consumer import ConsumerRecord, LogTruncated
 from ottla.client.errors import OttlaError
+from ottla.protocol.error_codes import ErrorCode
 
-from .event_ids import PARTITIONS_MAX, id_of_positions, id_of_record
+from .event_format import HEADERS, RETRY_MS, event
+from .event_ids import PARTITIONS_MAX, Position, id_of_partition, id_of_positions
 from .logins.entrance import current_caller, when_revoked
 from .measuring import count_errors
 from .quotas import sending
+from .record_source import Source
 
 log = structlog.get_logger(__name__)
 
-SSE = "text/event-stream"
-HEADERS = {"Content-Type": SSE, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-"""Without the last one, nginx holds events back until its buffer is full."""
-RETRY_MS = 2_000
-"""A browser reconnects after this time."""
 NEVER_MS = 2**31 - 1
-"""The same after a stream that has reached its limit: 24 days, the longest time that browsers know."""
+"""The reconnection time after a stream has reached its limit: 24 days, the longest time that browsers know."""
 KEEP_ALIVE_S = 15.0
 """Interval of empty comments, which show proxies and the reader that the stream is alive, and detect a dead reader."""
 STALL_S = 15.0
@@ -46,35 +44,45 @@ class ReaderStalled(Exception):
 class EventStream:
     """One response with server-sent events.
 
-    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition.
+    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition. ``states`` is
+    true if all nodes accept ids with leader epochs.
     """
 
     def __init__(
         self,
         request: web.Request,
-        consumer: Consumer,
+        source: Source,
         topic_id: str,
         *,
         one: bool,
+        states: bool,
         show: Callable[[ConsumerRecord], dict[str, Any]],
     ) -> None:
         self.response = web.StreamResponse(headers=HEADERS)
         self._request = request
-        self._consumer = consumer
+        self._consumer = source.consumer
         self._topic_id = topic_id
         self._one = one
+        self._states = states
         self._show = show
-        self._has_ids = one or len(consumer.partitions) <= PARTITIONS_MAX
-        known = ((number, consumer.position(number)) for number in consumer.partitions)
-        self._positions = {number: offset for number, offset in known if offset is not None}
+        self._has_ids = one or len(source.consumer.partitions) <= PARTITIONS_MAX
+        self._positions = dict(source.positions)
+        self._gaps = source.gaps
+        self._left: int | None = None  # records until the limit
 
-    async def run(self, limit: int | None, gaps: list[dict[str, int]]) -> None:
-        """Send events until the reader disconnects or has received ``limit`` records. ``gaps`` are sent first."""
+    async def run(self, limit: int | None) -> None:
+        """Send events until the reader disconnects or has received ``limit`` records."""
+        self._left = limit
         await self.response.prepare(self._request)
         when_revoked(self._end_with)
         try:
-            await self._write(self._opening() + b"".join(_event("gap", gap) for gap in gaps))
-            await self._pump(limit)
+            opening = f"retry: {RETRY_MS}\n".encode() + self._id_line() + b"\n"
+            await self._write(opening + b"".join(event("gap", gap) for gap in self._gaps))
+            while self._left != 0:
+                try:
+                    await self._pump()
+                except OttlaError as error:
+                    await self._reposition(error)
             await self._write(f"retry: {NEVER_MS}\n\n".encode())
         except OttlaError as error:
             current_caller().note_refusal(error)
@@ -86,7 +94,7 @@ class EventStream:
         """Send the last event, which has the error."""
         count_errors([error.code])
         try:
-            await self._write(_event("error", {"code": error.code, "detail": str(error)}))
+            await self._write(self._last_event(error))
         except ReaderStalled:
             self._abort()
         return self.response
@@ -96,17 +104,40 @@ class EventStream:
         if self._request.transport is not None:
             self._request.transport.abort()
 
-    def _opening(self) -> bytes:
-        """Return the first event: when to reconnect, and from which id if no record has arrived until then."""
-        here = f"id: {id_of_positions(self._topic_id, self._positions)}\n" if self._has_ids and not self._one else ""
-        return f"retry: {RETRY_MS}\n{here}\n".encode()
+    def _last_event(self, error: OttlaError) -> bytes:
+        if isinstance(error, LogTruncated):  # with the id from which a reconnect continues
+            return self._id_line() + event("error", {"code": error.code, "detail": error.args[0]})
+        return event("error", {"code": error.code, "detail": str(error)})
 
-    async def _pump(self, limit: int | None) -> None:
+    async def _reposition(self, error: OttlaError) -> None:
+        """Send a gap and continue after it, if deleted records are the cause of ``error``. Otherwise raise an error.
+
+        If the log has lost records that the reader has seen, the position moves back, and the error is LogTruncated.
+        """
+        consumer = self._consumer
+        number = next((each for each in consumer.partitions if consumer.failure(each) is error), None)
+        if number is None or (offset := consumer.position(number)) is None:
+            raise error
+        if isinstance(error, LogTruncated):
+            end = error.offset
+        elif error.code != ErrorCode.OFFSET_OUT_OF_RANGE.stable_code:
+            raise error
+        elif offset < (begin := (await consumer.beginning_offsets())[number]):
+            consumer.continue_at(number, begin)
+            self._positions[number] = Position(begin)
+            await self._write(self._id_line() + event("gap", {"partition": number, "from": offset, "to": begin}))
+            return
+        else:
+            end = min(offset, (await consumer.end_offsets())[number])
+        self._positions[number] = Position(end)
+        stale = f"the position {offset} in {consumer.topic}-{number} is stale: the log was truncated."
+        raise LogTruncated(f"{stale} The id of this event continues at offset {end}.", end)
+
+    async def _pump(self) -> None:
         batches = self._consumer.batches(BATCH_RECORDS, 0.0)
-        left = limit
         coming: asyncio.Future[list[ConsumerRecord]] | None = None
         try:
-            while left is None or left > 0:
+            while (left := self._left) != 0:
                 if coming is None:
                     coming = asyncio.ensure_future(anext(batches))
                 await asyncio.wait([coming], timeout=KEEP_ALIVE_S)
@@ -117,7 +148,7 @@ class EventStream:
                 try:
                     del records[len(records) if left is None else left :]
                     await self._send(records)
-                    left = None if left is None else left - len(records)
+                    self._left = None if left is None else left - len(records)
                 finally:
                     records.clear()  # their memory is reserved only until the next batch is asked for
         finally:
@@ -129,19 +160,23 @@ class EventStream:
     async def _send(self, records: list[ConsumerRecord]) -> None:
         block = bytearray()
         for record in records:
-            if self._has_ids:
-                block += f"id: {self._id(record)}\n".encode()
+            epoch = self._consumer.leader_epoch(record.partition, record.offset)
+            self._positions[record.partition] = Position(record.offset + 1, epoch)
+            block += self._id_line()
             block += b"data: " + msgspec.json.encode(self._show(record)) + b"\n\n"
             if len(block) >= BLOCK_BYTES:
                 await self._write(_taken(block))
         if block:
             await self._write(bytes(block))
 
-    def _id(self, record: ConsumerRecord) -> str:
-        if self._one:
-            return id_of_record(self._topic_id, record.partition, record.offset)
-        self._positions[record.partition] = record.offset + 1
-        return id_of_positions(self._topic_id, self._positions)
+    def _id_line(self) -> bytes:
+        """Return the field with the id of the current positions, or nothing if the stream has no id."""
+        if self._one and self._positions:
+            [(number, position)] = self._positions.items()
+            return f"id: {id_of_partition(self._topic_id, number, position, states=self._states)}\n".encode()
+        if self._one or not self._has_ids:
+            return b""
+        return f"id: {id_of_positions(self._topic_id, self._positions, states=self._states)}\n".encode()
 
     async def _write(self, block: bytes) -> None:
         await sending(len(block))
@@ -155,7 +190,3 @@ def _taken(block: bytearray) -> bytes:
     data = bytes(block)
     block.clear()
     return data
-
-
-def _event(name: str, data: dict[str, Any]) -> bytes:
-    return f"event: {name}\ndata: ".encode() + msgspec.json.encode(data) + b"\n\n"

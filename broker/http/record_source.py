@@ -2,15 +2,27 @@
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from ottla.client.client import Client
 from ottla.client.consumer import Consumer
 from ottla.client.schemas.readable import Readable
 from ottla.protocol.records import EARLIEST, LATEST
 
+from .event_ids import Position
 from .memory import DecodedBatches
 from .read_options import Last, Moment, ReadOptions
+
+Gap = dict[str, int]
+"""The offsets of a partition that were deleted before they were read, as the event ``gap`` shows them."""
+
+
+class Source(NamedTuple):
+    """An open consumer, where it begins in the partitions for which that is known, and the gaps before that."""
+
+    consumer: Consumer
+    positions: dict[int, Position]
+    gaps: list[Gap]
 
 
 @asynccontextmanager
@@ -19,12 +31,12 @@ async def open_consumer(
     topic: str,
     options: ReadOptions,
     memory: DecodedBatches,
-    resumed: Mapping[int, int] | None = None,
+    resumed: Mapping[int, Position] | None = None,
     **reading: Any,
-) -> AsyncIterator[Consumer]:
+) -> AsyncIterator[Source]:
     """Open a consumer at the position in ``options``, or after the records that a reconnecting reader has seen.
 
-    ``resumed`` has that reader's next offsets by partition.
+    ``resumed`` has that reader's positions by partition.
     """
     start = EARLIEST if resumed else options.start
     group = None if resumed else options.group
@@ -39,30 +51,29 @@ async def open_consumer(
             await consumer.seek_to_time(start.timestamp_ms)
         elif isinstance(start, Last):
             await consumer.seek_to_last(start.records)
-        elif isinstance(start, int):
-            await begin_at(consumer, topic, dict.fromkeys(consumer.partitions, start))
         elif first == LATEST:  # determined now, so that a reader that reconnects misses no record
             for number, end in (await consumer.end_offsets()).items():
                 await consumer.seek(topic, number, end)
-        for number in consumer.partitions:
-            if number in committed:
-                await consumer.seek(topic, number, committed[number])
-        yield consumer
+        positions = {}
+        if start != EARLIEST and not isinstance(start, int):
+            found = ((number, consumer.position(number)) for number in consumer.partitions)
+            positions = {number: Position(offset) for number, offset in found if offset is not None}
+        named = dict.fromkeys(consumer.partitions, start) if isinstance(start, int) else {}
+        named |= {number: committed[number] for number in consumer.partitions if number in committed}
+        wanted = resumed or {number: Position(offset, waits=True) for number, offset in named.items()}
+        gaps = []
+        begins = await consumer.beginning_offsets() if wanted else {}
+        for number, position in wanted.items():
+            positions[number] = position
+            if position.offset < begins[number]:
+                gaps.append({"partition": number, "from": position.offset, "to": begins[number]})
+                positions[number] = Position(begins[number])
+        for number, position in positions.items():
+            consumer.continue_at(number, position.offset, position.epoch, waits=position.waits)
+        yield Source(consumer, positions, gaps)
 
 
 async def _committed(client: Client, group: str, topic: str) -> dict[int, int]:
     """Return the offsets that ``group`` has committed, by partition. Raises RequestFailed."""
     described = await client.admin.describe_group(group)
     return {p.partition: p.committed for p in described.partitions if p.topic == topic and p.committed is not None}
-
-
-async def begin_at(consumer: Consumer, topic: str, positions: Mapping[int, int]) -> list[dict[str, int]]:
-    """Seek to the reader's next offsets. Returns the gaps, where a log now starts at a later offset."""
-    begins = await consumer.beginning_offsets()
-    gaps = []
-    for number, position in positions.items():
-        begin = begins[number]
-        if position < begin:
-            gaps.append({"partition": number, "from": position, "to": begin})
-        await consumer.seek(topic, number, max(position, begin))
-    return gaps

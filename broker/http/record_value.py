@@ -38,8 +38,8 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
 
 async def _first_record(client: Client, topic: str, options: ReadOptions) -> ConsumerRecord | None:
     with DecodedBatches() as batches:
-        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as consumer:
-            async for record in consumer.read_to_end():
+        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as source:
+            async for record in source.consumer.read_to_end():
                 request_memory().grow(len(record.value or b""))
                 return record
     return None

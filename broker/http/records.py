@@ -16,18 +16,18 @@ from ottla.client.producer import Producer
 from ottla.client.records import ConsumerRecord
 from ottla.log.environment.clock import Clock
 
-from .event_ids import BadEventId, positions_of
-from .events import READ_AHEAD, SSE, EventStream
+from .event_format import LAST_EVENT_ID, SSE
+from .event_ids import STATES_LEVEL, BadEventId, positions_of
+from .events import READ_AHEAD, EventStream
 from .memory import DecodedBatches, request_memory
 from .problem import problem
 from .read_options import ISOLATIONS, Last, ReadOptions, read_options
 from .record_json import show_record
-from .record_source import begin_at, open_consumer
+from .record_source import open_consumer
 from .record_value import send_value
 from .short_records import shorten
 from .write_records import RecordWriter
 
-LAST_EVENT_ID = "Last-Event-ID"
 READ_LIMIT_DEFAULT = 100
 READ_BYTES_MAX = 8 << 20
 SMALL_READ_BYTES = 1 << 20
@@ -41,9 +41,13 @@ LAST_FLUSH_S = 1.0
 
 
 class RecordsDoor:
-    """Answers the requests that write and read records. ``connect`` opens the SDK's client at its first use."""
+    """Answers the requests that write and read records. ``connect`` opens the SDK's client at its first use.
 
-    def __init__(self, connect: Callable[[], Client], cluster_id: str, clock: Clock) -> None:
+    ``level`` returns the cluster's level.
+    """
+
+    def __init__(self, connect: Callable[[], Client], cluster_id: str, clock: Clock, level: Callable[[], int]) -> None:
+        self._level = level
         self._clock = clock
         self._connect = connect
         self._client: Client | None = None
@@ -108,11 +112,8 @@ class RecordsDoor:
     ) -> web.StreamResponse:
         seen = request.headers.get(LAST_EVENT_ID)
         if self._sse >= SSE_STREAMS_MAX:
-            return problem(
-                503, "OTTLA-TOO-MANY-STREAMS", "this node has reached its limit of event streams; use another node"
-            )
-        if (memory := request_memory()).budget.full:
-            raise memory.refusal()
+            detail = "this node has reached its limit of event streams; use another node"
+            return problem(503, "OTTLA-TOO-MANY-STREAMS", detail, retriable=True)
         self._sse += 1
         batches = DecodedBatches(is_streamed=True)
         try:
@@ -120,16 +121,16 @@ class RecordsDoor:
             assert known.topic_id is not None
             one = options.partition
             resumed = {} if not seen else positions_of(seen, known.topic_id, one, len(known.partitions))
-            async with open_consumer(client, topic, options, batches, resumed, **READ_AHEAD) as consumer:
-                gaps = await begin_at(consumer, topic, resumed) if resumed else []
+            async with open_consumer(client, topic, options, batches, resumed, **READ_AHEAD) as source:
                 stream = EventStream(
                     request,
-                    consumer,
+                    source,
                     known.topic_id,
                     one=one is not None,
+                    states=self._level() >= STATES_LEVEL,
                     show=lambda record: show_record(shorten(record, options.cut), options.kind),
                 )
-                await stream.run(options.limit, gaps)
+                await stream.run(options.limit)
                 return stream.response
         except BadEventId as error:
             hint = f"Connect without {LAST_EVENT_ID}, or with one that this stream has sent."
@@ -145,8 +146,8 @@ async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Re
     size, memory = 0, request_memory()
     limit = options.limit or (options.start.records if isinstance(options.start, Last) else READ_LIMIT_DEFAULT)
     with DecodedBatches() as batches:
-        async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as consumer:
-            async for record in consumer.read_to_end():
+        async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as source:
+            async for record in source.consumer.read_to_end():
                 record = shorten(record, options.cut)
                 records.append(record)
                 size += len(record.value or b"") + len(record.key or b"")

@@ -20,6 +20,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.errors import OttlaError
 from ottla.protocol.records import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.raft.metadata.levels import level_to_use
 from ottla.wire.stream import Stream
 
 from ..security.accounts import NO_ROLES
@@ -205,12 +206,13 @@ class SdkDoors:
         def connect() -> Client:
             return Client(Cluster(parse_servers([own.address]), dial=dial))
 
-        records = RecordsDoor(connect, own.cluster_id, self._clock)
+        around = self.surroundings()
+        records = RecordsDoor(connect, own.cluster_id, self._clock, lambda: level_to_use(around.image()))
         name = f"{'http-' if who == NODE else own_transactions(who.principal)}n{own.node_id}"
         writer = TransactionWriter(records.client, name, self._transaction_s_max)
         transactions = TransactionsDoor(records.client, writer, self._clock)
         queues = QueuesDoor(records.client, records.producer, self._clock)
-        rest = RestDoor(records.client, connect, self.surroundings())
+        rest = RestDoor(records.client, connect, around)
         return Handlers(
             records,
             GroupsDoor(records.client),

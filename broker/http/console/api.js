@@ -82,7 +82,7 @@ export async function listen(path, seen, signal, place = {}) {
   let rest = '';
   for (;;) {
     const { done, value } = await reader.read();
-    if (done) return;
+    if (done) throw new Failed({ detail: 'The node has ended the stream.', status: 0 });
     const events = (rest + value).split(/\r?\n\r?\n/);
     rest = events.pop();
     for (const event of events) {
@@ -93,6 +93,7 @@ export async function listen(path, seen, signal, place = {}) {
         else if (line.startsWith('event:')) name = line.slice(6).trimStart();
         else if (line.startsWith('id:')) place.id = line.slice(3).trimStart();
       }
+      if (name === 'error') throw new Failed({ ...JSON.parse(data), status: 0 });
       if (data !== null) seen(name, data);
     }
   }

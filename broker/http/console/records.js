@@ -117,10 +117,14 @@ export function Records({ topic, partitions, query, setQuery }) {
         return all.slice(0, KEPT);
       });
     };
+    const take = (name, data) => {
+      if (name === '') waiting.push(data);
+      if (name === 'gap') { const gap = JSON.parse(data); missed.current += gap.to - gap.from; }
+    };
     const run = () => {
       if (document.hidden) { stop.abort(); return; }
       stop = new AbortController();
-      listen(path(topic, 'end', partition), (name, data) => name === '' && waiting.push(data), stop.signal, place)
+      listen(path(topic, 'end', partition), take, stop.signal, place)
         .catch((failed) => { if (failed.name !== 'AbortError') { setError(failed); setLive(false); } });
     };
     const timer = setInterval(draw, 250);

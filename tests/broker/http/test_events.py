@@ -13,8 +13,8 @@ from typing import NamedTuple
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.broker.http import events
-from ottla.broker.http.event_ids import BadEventId, id_of_positions, id_of_record, positions_of
+from ottla.broker.http import events, records
+from ottla.broker.http.event_ids import BadEventId, Position, id_of_partition, id_of_positions, positions_of
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
@@ -54,7 +54,8 @@ def stream(cluster: LocalCluster, query: str, seen: str | None = None) -> list[E
 def refused(cluster: LocalCluster, path: str, headers: Mapping[str, str]) -> tuple[int, str]:
     with pytest.raises(urllib.error.HTTPError) as caught:
         get(cluster, path, headers)
-    document = json.loads(caught.value.read())
+    with caught.value:
+        document = json.loads(caught.value.read())
     assert caught.value.headers["content-type"] == "application/problem+json"
     return caught.value.code, document["code"]
 
@@ -75,20 +76,35 @@ def send(cluster: LocalCluster, numbers: range, *, partitions: int = 3) -> None:
 # --- ids -------------------------------------------------------------------------------------------------------------
 
 
-@given(st.dictionaries(st.integers(0, 40), st.integers(0, (1 << 62) - 1), max_size=20), st.integers(41, 500))
-def test_positions_come_back(positions: dict[int, int], count: int) -> None:
+OFFSETS = st.integers(0, 1 << 62)
+POSITIONS = st.builds(Position, OFFSETS, st.none() | st.integers(0, 2**31 - 1), st.just(False)) | OFFSETS.map(
+    lambda offset: Position(offset, waits=True)
+)
+
+
+@given(st.dictionaries(st.integers(0, 40), POSITIONS, max_size=20), st.integers(41, 500))
+def test_positions_come_back(positions: dict[int, Position], count: int) -> None:
     assert positions_of(id_of_positions("t", positions), "t", None, count) == positions
+    for number, position in positions.items():
+        assert positions_of(id_of_partition("t", number, position), "t", number, count) == {number: position}
+
+
+def test_ids_of_released_nodes_are_accepted_and_sent_below_level_3() -> None:
+    assert id_of_positions("t", {0: Position(300, 4), 2: Position(0)}, states=False) == "~5H-QQ60CAAE"
+    assert "." not in id_of_partition("t", 1, Position(8, 4), states=False)
+    assert positions_of("~5H-QQ60CAAE", "t", None, 3) == {0: Position(300), 2: Position(0)}
+    assert positions_of("1:7", "t", 1, 3) == {1: Position(8)}
 
 
 def test_an_id_stays_small() -> None:
-    assert len(id_of_positions("t", dict.fromkeys(range(6), 1_000_000))) < 40
-    assert len(id_of_positions("t", dict.fromkeys(range(500), 10**9))) < 4_000
+    assert len(id_of_positions("t", dict.fromkeys(range(6), Position(1_000_000, 5)))) < 50
+    assert len(id_of_positions("t", dict.fromkeys(range(500), Position(10**9, 1000)))) < 5_000
 
 
 @given(st.text(max_size=30) | st.binary(max_size=30).map(lambda data: "~" + data.hex()), st.none() | st.integers(0, 3))
 def test_any_text_is_an_id_or_a_bad_one(text: str, partition: int | None) -> None:
     with contextlib.suppress(BadEventId):
-        assert all(0 <= offset <= 1 << 62 for offset in positions_of(text, "t", partition, 4).values())
+        assert all(0 <= each.offset <= 1 << 62 for each in positions_of(text, "t", partition, 4).values())
 
 
 # --- streams ---------------------------------------------------------------------------------------------------------
@@ -153,9 +169,66 @@ def test_what_is_gone_meanwhile_is_told(ottla_cluster: LocalCluster) -> None:
     assert values([record]) == [6]
 
 
+def opening_id(cluster: LocalCluster, query: str) -> str:
+    request = urllib.request.Request(f"http://{next(iter(cluster))}/v1/topics/orders/records?{query}", headers=EVENTS)
+    with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
+        assert response.readline() == b"retry: 2000\n"
+        name, identity = response.readline().decode().split()
+    assert name == "id:"
+    return identity
+
+
+def test_a_stream_of_one_partition_begins_with_an_id(ottla_cluster: LocalCluster) -> None:
+    send(ottla_cluster, range(1))
+    identities = [opening_id(ottla_cluster, f"from=end&partition={number}") for number in (0, 1)]
+    send(ottla_cluster, range(3, 6))
+    for number, identity in enumerate(identities):
+        assert values(stream(ottla_cluster, f"from=end&partition={number}&limit=1", identity)) == [3 + number]
+
+
+def test_an_offset_beyond_the_end_is_awaited_also_after_a_reconnect(ottla_cluster: LocalCluster) -> None:
+    send(ottla_cluster, range(2), partitions=1)
+    assert get(ottla_cluster, "/v1/topics/orders/records?from=5", {}) == "[]"
+    url = f"http://{next(iter(ottla_cluster))}/v1/topics/orders/records?from=5&limit=1"
+    again = {**EVENTS, "Last-Event-ID": opening_id(ottla_cluster, "from=5")}
+    with contextlib.ExitStack() as stack:
+        requests = [urllib.request.Request(url, headers=headers) for headers in (EVENTS, again)]
+        responses = [stack.enter_context(urllib.request.urlopen(each, timeout=TIMEOUT_S)) for each in requests]
+        send(ottla_cluster, range(2, 7), partitions=1)
+        assert [values(parsed(each.read().decode())) for each in responses] == [[5], [5]]
+
+
+def test_an_id_beyond_the_end_is_stale(ottla_cluster: LocalCluster) -> None:
+    send(ottla_cluster, range(2), partitions=1)
+    (error,) = stream(ottla_cluster, "partition=0&limit=1", "0:5")
+    assert (error.name, error.data["code"]) == ("error", "OTTLA-LOG-TRUNCATED")
+    send(ottla_cluster, range(2, 3), partitions=1)
+    assert values(stream(ottla_cluster, "partition=0&limit=1", error.identity)) == [2]
+
+
+def test_a_group_or_an_offset_below_the_start_gives_a_gap(ottla_cluster: LocalCluster) -> None:
+    send(ottla_cluster, range(10), partitions=1)
+    with sync.connect(ottla_cluster) as client:
+        client.admin.set_offsets("billing", "earliest", topics=["orders"])
+        client.admin.delete_records("orders", {0: 6})
+    for query in ("group=billing", "from=0"):
+        gap, record = stream(ottla_cluster, f"{query}&limit=1")
+        assert (gap.name, gap.data, values([record])) == ("gap", {"partition": 0, "from": 0, "to": 6}, [6])
+
+
+def test_a_refused_reconnect_lets_a_browser_return(ottla_cluster: LocalCluster, monkeypatch) -> None:
+    monkeypatch.setattr(records, "SSE_STREAMS_MAX", 0)
+    path = "/v1/topics/orders/records?partition=0"
+    assert refused(ottla_cluster, path, EVENTS) == (503, "OTTLA-TOO-MANY-STREAMS")
+    text = get(ottla_cluster, path, {**EVENTS, "Last-Event-ID": "0:1"})
+    assert text.startswith("retry: 2000\n\n")
+    assert "id: " not in text
+    assert [(event.name, event.data["code"]) for event in parsed(text)] == [("error", "OTTLA-TOO-MANY-STREAMS")]
+
+
 def test_an_id_that_is_none_is_a_problem(ottla_cluster: LocalCluster) -> None:
     send(ottla_cluster, range(3))
-    other = id_of_positions("another topic", {0: 1})
+    other = id_of_positions("another topic", {0: Position(1)})
     (event,) = stream(ottla_cluster, "limit=1")
     for query, identity in (
         ("", "yesterday"),
@@ -164,7 +237,7 @@ def test_an_id_that_is_none_is_a_problem(ottla_cluster: LocalCluster) -> None:
         ("", other),
         ("", event.identity[:-3]),
         ("partition=1", event.identity),
-        ("partition=1", id_of_record("t", 2, 5)),
+        ("partition=1", id_of_partition("t", 2, Position(6))),
         ("partition=1", "1:" + "9" * 19),
     ):
         headers = {**EVENTS, "Last-Event-ID": identity}
@@ -201,7 +274,7 @@ def test_a_reader_that_takes_nothing_is_dropped(ottla_cluster: LocalCluster, mon
     host, _, port = next(iter(ottla_cluster)).rpartition(":")
     with socket.create_connection((host, int(port)), TIMEOUT_S) as reader:
         reader.sendall(
-            f"GET /v1/topics/orders/records HTTP/1.1\r\nhost: {host}\r\naccept: {events.SSE}\r\n\r\n".encode()
+            f"GET /v1/topics/orders/records HTTP/1.1\r\nhost: {host}\r\naccept: text/event-stream\r\n\r\n".encode()
         )
         assert dropped.wait(TIMEOUT_S)
         taken = 0

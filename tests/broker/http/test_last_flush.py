@@ -15,7 +15,7 @@ SECONDS_MAX = 15  # half the delivery timeout
 
 async def test_records_that_cannot_be_delivered_do_not_delay_the_end() -> None:
     with cluster(1) as servers:
-        door = RecordsDoor(lambda: connect(servers), "", SystemClock())
+        door = RecordsDoor(lambda: connect(servers), "", SystemClock(), lambda: 3)
         letters = DeadLetters(door.client)
         client = await door.client()
         await client.admin.create_topic("a", partitions=1)

@@ -1,0 +1,47 @@
+"""The format of server-sent events, and the refusal of a reconnect in this format. Neither needs the SDK."""
+
+from typing import Any
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from .problem import CONTENT_TYPE
+
+SSE = "text/event-stream"
+LAST_EVENT_ID = "Last-Event-ID"
+HEADERS = {"Content-Type": SSE, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+"""Without the last one, nginx holds events back until its buffer is full."""
+RETRY_MS = 2_000
+"""A browser reconnects after this time."""
+RETRIABLE_STATUSES = (429, 503, 504)
+
+
+def event(name: str, data: dict[str, Any]) -> bytes:
+    """Return an event with a name."""
+    return f"event: {name}\ndata: ".encode() + msgspec.json.encode(data) + b"\n\n"
+
+
+@web.middleware
+async def retry_reconnects(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Middleware that answers a retriable refusal of a reconnect with status 200 and an ``error`` event.
+
+    After any other status, a browser's EventSource never connects again.
+    """
+    refusal = await handler(request)
+    if refusal.status not in RETRIABLE_STATUSES or not _is_reconnect(request):
+        return refusal
+    if not isinstance(refusal, web.Response) or refusal.content_type != CONTENT_TYPE:
+        return refusal
+    assert isinstance(refusal.body, bytes)
+    document = msgspec.json.decode(refusal.body)
+    retry_ms = max(RETRY_MS, 1000 * int(refusal.headers.get("Retry-After", 0)))
+    error = event("error", {"code": document["code"], "detail": document["detail"]})
+    response = web.Response(body=f"retry: {retry_ms}\n\n".encode() + error, headers=HEADERS)
+    response.force_close()
+    return response
+
+
+def _is_reconnect(request: web.Request) -> bool:
+    headers = request.headers
+    return request.method == "GET" and bool(headers.get(LAST_EVENT_ID)) and SSE in headers.get("accept", "")
