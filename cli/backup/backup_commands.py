@@ -1,5 +1,6 @@
 """The options of `ottla backup`."""
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -7,7 +8,7 @@ import typer
 
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, confirm, examples, size_in_bytes
 from ..output import Output, counted, talk
-from ..problems import UsageProblem
+from ..problems import NotFound, UsageProblem
 
 if TYPE_CHECKING:
     from .places import Place
@@ -166,6 +167,8 @@ def _ls(
     from ..sdk import run_async
     from .show import list_backups
 
+    if "://" not in where and not os.path.lexists(where):
+        raise NotFound(f"there is no directory {where}.", hint=f"Make a backup: ottla backup create {where}")
     run_async(list_backups(_place(where, endpoint, region, key_file), output))
 
 
@@ -182,7 +185,7 @@ def _rm(
     where: Where,
     names: Annotated[list[str] | None, typer.Argument(metavar="[NAME...]", help="Names that `ls` shows.")] = None,
     keep: Annotated[
-        int | None, typer.Option(min=0, metavar="N", help="Remove all but the newest N, and the newest with records.")
+        int | None, typer.Option(min=0, metavar="N", help="Remove all but the newest N, and the newest full backup.")
     ] = None,
     endpoint: Endpoint = "",
     region: Region = "",

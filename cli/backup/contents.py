@@ -2,6 +2,7 @@
 
 backups/NAME.json   a manifest: a ``Backup`` as JSON. Its name has the time, and the start of its SHA-256
 data/SHA256         a part of a log, or the metadata. Backups share files with equal content
+damaged/SHA256      an empty marker: ``verify`` found that file damaged, so ``create`` does not reuse it
 """
 
 import hashlib
@@ -15,7 +16,7 @@ from ottla.client.errors import OttlaError
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
 
 FORMAT = 1
-BACKUPS, DATA = "backups/", "data/"
+BACKUPS, DATA, DAMAGED = "backups/", "data/", "damaged/"
 SUFFIX = ".json"
 _DIGITS = 16
 """Characters of the manifest's SHA-256 in its name."""

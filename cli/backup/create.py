@@ -23,12 +23,12 @@ from ..output import counted, show_bytes, talk
 from ..problems import NotFound
 from ..progress import progress
 from ..sdk import SUPER_USER_HINT
-from .contents import BACKUPS, SUFFIX, Backup, LogCopy, Stored, TopicCopy, encode_backup
+from .contents import BACKUPS, DATA, SUFFIX, Backup, LogCopy, Stored, TopicCopy, encode_backup
 from .log_copier import LogCopier, Pace, TopicGone
 from .moment import Interrupted, Logs, keeping
 from .nodes import Nodes
 from .places import Place
-from .stored import newest_backups
+from .stored import marked_files, marker_of, newest_backups
 from .together import together
 
 if TYPE_CHECKING:
@@ -73,7 +73,8 @@ async def make_backup(client: "Client", place: Place, wanted: Wanted) -> tuple[s
     """Make a backup. Returns its name, its manifest, and the bytes that were new. Raises OttlaError."""
     nodes, clock = Nodes(client), client.cluster.clock
     await nodes.refresh()
-    sizes = await place.sizes("data/")
+    damaged = await marked_files(place)
+    sizes = {file: size for file, size in (await place.sizes(DATA)).items() if file not in damaged}
     snapshot, image = await nodes.read_metadata()
     metadata = Stored(hashlib.sha256(snapshot).hexdigest(), len(snapshot))
     assert client.cluster.latest is not None
@@ -89,10 +90,10 @@ async def make_backup(client: "Client", place: Place, wanted: Wanted) -> tuple[s
         with progress("Copying", 0, in_bytes=True) as bar:
             copier = LogCopier(nodes, place, sizes, clock, Pace(clock, wanted.rate), bar)
             names = matching(".*", chosen)
-            if wanted.pattern is None and SCHEMA_TOPIC in image.topics:
-                names = (*names, SCHEMA_TOPIC)
             if wanted.pattern is not None and not names:
                 raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
+            if SCHEMA_TOPIC in image.topics:
+                names = (*names, SCHEMA_TOPIC)
             topics, ending = await _copy_topics(nodes, copier, image, names, earlier)
             copied = copier.copied
     if sizes.get(metadata.name) != metadata.size:
@@ -103,6 +104,9 @@ async def make_backup(client: "Client", place: Place, wanted: Wanted) -> tuple[s
     await place.settle()  # everything that the manifest names must be there before it
     await place.write(f"{BACKUPS}{name}{SUFFIX}", [data])
     await place.settle()
+    for file in sorted(damaged & made.files().keys()):
+        await place.remove(marker_of(file))
+        talk(f"Replaced the damaged file {place}/{file}.")
     if wanted.has_records and wanted.pattern is None:
         await _tell(nodes)
     return name, made, copied

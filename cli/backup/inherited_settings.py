@@ -27,14 +27,14 @@ POLICY, BY_AGE, BY_SIZE = "cleanup.policy", "retention.ms", "retention.bytes"
 
 
 async def keep_inherited(
-    client: Client, image: MetadataImage, topics: Sequence[Restoring], *, is_whole: bool
+    client: Client, image: MetadataImage, topics: Sequence[Restoring], applied: Mapping[str, str] | None
 ) -> dict[str, dict[str, str]]:
     """Set the values that the topics would otherwise lose, and name them. Returns each topic's effective configs.
 
-    ``is_whole`` means that the cluster has got the settings of the old one. Raises OttlaError.
+    ``applied`` has the cluster settings that a whole restore has just set, and is None for others. Raises OttlaError.
     """
     try:
-        defaults = await _defaults(client, image.broker_configs.get(ALL_BROKERS, {}) if is_whole else {})
+        defaults = await _defaults(client, applied or {})
     except NotAuthorized:
         talk("Warning: this user may not read the settings of the cluster. They are assumed to have their defaults.")
         defaults = {name: {NEWEST_TABLES.topic[name].default} for name in NEWEST_TABLES.defaults.values()}
@@ -54,7 +54,7 @@ async def keep_inherited(
     for settings, names in alike.items():
         talk(f"Set {settings} for {some_of(names)}, as inherited in the backup. This cluster has other defaults.")
     of_nodes = {name for node, configs in image.broker_configs.items() if node != ALL_BROKERS for name in configs}
-    if is_whole and (dropped := sorted(of_nodes - NEWEST_TABLES.defaults.keys())):
+    if applied is not None and (dropped := sorted(of_nodes - NEWEST_TABLES.defaults.keys())):
         talk(f"Settings of single nodes are not restored: {', '.join(dropped)}. See: ottla config set --help")
     return effective
 

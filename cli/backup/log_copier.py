@@ -12,6 +12,7 @@ from ottla.log.errors import CorruptBatch
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.backup.requests import DescribedLog, LogRead, ReadLogRequest
 
+from ..output import talk
 from ..progress import Bar
 from .contents import LogCopy
 from .log_parts import Cutter, parts_to_keep
@@ -63,7 +64,9 @@ class LogCopier:
     async def copy(self, log: DescribedLog, before: LogCopy | None) -> LogCopy:
         """Copy a log up to its ``end``, as far as an earlier backup does not have it.
 
-        Retention may delete records meanwhile. The copy then begins later. Raises TopicGone and OttlaError.
+        Retention may delete records meanwhile. The copy then begins later, with a warning.
+
+        Raises TopicGone and OttlaError.
         """
         start = log.start
         while True:
@@ -83,6 +86,9 @@ class LogCopier:
                     raise
                 before, start = None, await self._new_start(log)
                 continue
+            if start > log.start:
+                lost = f"offsets {log.start} to {start - 1} of {self._name(log)}"
+                talk(f"Warning: the backup lacks {lost}. Retention or a trim deleted them during the copy.")
             return LogCopy(log.partition, start, log.end, log.has_gaps, log.uncommitted, tuple(parts))
 
     async def _new_start(self, log: DescribedLog) -> Offset:

@@ -7,7 +7,7 @@ from ..output import counted, show_bytes, talk
 from ..problems import NotFound, UsageProblem
 from .contents import BACKUPS, DATA, SUFFIX
 from .places import Place
-from .stored import existing_names, newest_with_records, read_backup
+from .stored import existing_names, marked_files, marker_of, newest_complete, newest_with_records, read_backup
 from .together import together
 
 AT_ONCE = 8
@@ -16,7 +16,7 @@ AT_ONCE = 8
 async def chosen(place: Place, names: Sequence[str], keep: int | None) -> list[str]:
     """Return the backups to remove: these, or all but the newest ``keep``.
 
-    Unless ``keep`` is 0, the newest backup with records stays, too. Raises NotFound and UsageProblem.
+    Unless ``keep`` is 0, the newest full backup and the newest with records stay. Raises NotFound and UsageProblem.
     """
     if bool(names) == (keep is not None):
         raise UsageProblem("it is not clear which backups to remove.", hint="Name them, or use --keep N.")
@@ -26,9 +26,10 @@ async def chosen(place: Place, names: Sequence[str], keep: int | None) -> list[s
     if keep is None:
         return list(names)
     old = present[: max(0, len(present) - keep)]
-    if keep and old and (last := await newest_with_records(place)) in old:
-        talk(f"Keeping {last}, too: it is the newest backup with records.")
-        return [name for name in old if name != last]
+    for find, kind in ((newest_complete, "full backup"), (newest_with_records, "backup with records")):
+        if keep and old and (last := await find(place)) in old:
+            talk(f"Keeping {last}, too: it is the newest {kind}.")
+            old = [name for name in old if name != last]
     return old
 
 
@@ -49,5 +50,7 @@ async def remove(place: Place, names: Sequence[str]) -> None:
     sizes = await place.sizes(DATA)
     unused = [file for file in sizes if file not in needed]
     await together(AT_ONCE, (partial(place.remove, file) for file in unused))
+    for file in await marked_files(place) - needed:
+        await place.remove(marker_of(file))
     freed = show_bytes(sum(sizes[file] or 0 for file in unused))
     talk(f"Removed {counted(len(names), 'backup')}, and {freed} that no other one has.")

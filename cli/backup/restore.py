@@ -1,30 +1,38 @@
 """`ottla backup restore`: restores a backup into a new cluster, or beside the topics of the present one."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.errors import NotAuthorized
+from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.group_fields import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.queue_configs import RETENTION_GROUPS, groups_of
 
-from ..incomplete import incomplete, some_of
+from ..incomplete import some_of
 from ..output import counted, show_bytes, talk
 from ..problems import NotFound
 from ..progress import progress
 from ..sdk import require_permission
-from .contents import DATA, Backup, BackupDamaged, LogCopy
+from .contents import DATA, Backup, BackupDamaged
 from .inherited_settings import keep_inherited, warn_of_retention
 from .metadata import image_in
 from .nodes import Nodes
 from .places import Place
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_logs import LogRestorer
-from .restored_settings import restore_cluster_settings, restore_group_settings, restore_security
-from .restored_topics import Restoring, begin_topics, count_machines, finish_topics, has_other_schemas
-from .stored import newest_with_records, read_backup, read_stored
+from .restored_schemas import check_without_registry, compare_registries, has_registry, registry_in
+from .restored_settings import (
+    groups_without_progress,
+    restore_cluster_settings,
+    restore_group_settings,
+    restore_security,
+)
+from .restored_topics import Restoring, begin_topics, count_machines, finish_topics, unfinished_topics
+from .stored import newest_complete, newest_with_records, read_backup, read_stored
 from .together import together
 
 if TYPE_CHECKING:
@@ -53,37 +61,61 @@ class Selection(NamedTuple):
 
 async def restore(client: "Client", place: Place, wanted: Selection) -> None:
     """Restore a backup. If an attempt before was interrupted, go on from there. Raises OttlaError."""
-    started_s = client.cluster.clock.monotonic()
     name, backup = await read_backup(place, wanted.name)
+    try:
+        await _restore(client, place, wanted, name, backup)
+    except BackupDamaged as error:
+        error.hint = error.hint or await _after_damage(client, place, name)
+        raise
+
+
+async def _after_damage(client: "Client", place: Place, name: str) -> str:
+    """Return the hint that says how to continue with another backup."""
+    hint = f"Find an intact backup with: ottla backup verify {place} --backup NAME. Restore it with --backup NAME."
+    with suppress(OttlaError):  # the damage is the error to report
+        if unfinished := await unfinished_topics(client, name):
+            return f"{hint} Before that, remove the unfinished topics with ottla topic rm: {' '.join(unfinished)}"
+    return hint
+
+
+async def _restore(client: "Client", place: Place, wanted: Selection, name: str, backup: Backup) -> None:
+    started_s = client.cluster.clock.monotonic()
     image = image_in(await read_stored(place, backup.metadata), backup.cluster_id)
-    topics = _chosen(backup, image, wanted)
-    await _check_files(place, backup, topics)
-    if not backup.has_records:
-        other = await newest_with_records(place)
-        hint = f" The newest one with records is chosen by --backup {other}" if other else ""
-        talk(f"Warning: the backup {name} has only metadata, so its topics are restored without records.{hint}")
+    await _warn_if_partial(place, name, backup, image, wanted)
+    chosen = _chosen(backup, image, wanted)
+    registry = registry_in(backup, image)
+    await _check_files(place, backup, chosen)
     nodes = Nodes(client)
     await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
-    skips_schemas = any(each.name == SCHEMA_TOPIC for each in topics) and await has_other_schemas(client, name)
-    if skips_schemas:
-        topics = [each for each in topics if each.name != SCHEMA_TOPIC]
+    await nodes.refresh()
+    topics, schema_error = chosen, None
+    if registry is None:
+        if SCHEMA_TOPIC in image.topics:
+            schema_error = await check_without_registry(place, chosen)
+    elif has_registry(nodes):
+        schema_error = await compare_registries(nodes, place, registry, None if wanted.is_whole else chosen)
+    else:
+        for part in (part for log in registry.logs for part in log.parts):
+            await read_stored(place, part)  # an unfinished registry could not be removed
+        topics = [*chosen, registry]
     ids = await begin_topics(client, name, topics, wanted.configs, wanted.prefix)
     if ids is not None:
-        if wanted.is_whole:
-            await restore_cluster_settings(client, image)
-        effective = await keep_inherited(client, image, topics, is_whole=wanted.is_whole)
+        applied = await restore_cluster_settings(client, nodes, image, ids.keys()) if wanted.is_whole else None
+        effective = await keep_inherited(client, image, topics, applied)
         await nodes.refresh()
-        logs = [(TopicIdPartition(ids[each.name], log.partition), log) for each in topics for log in each.logs]
-        restorer = await _restore_records(nodes, place, logs)
-        await warn_of_retention(restorer, topics, effective, client.cluster.clock.now_ms())
-        if backup.has_records:
-            await _restore_groups(client, nodes, place, backup, image, topics, ids, wanted.prefix)
+        if registry is not None and registry in topics:  # first, so that damage in another topic leaves it complete
+            await _restore_records(nodes, place, [registry], ids)
+            await finish_topics(client, name, [SCHEMA_TOPIC])
+        restorer = await _restore_records(nodes, place, chosen, ids)
+        await warn_of_retention(restorer, chosen, effective, client.cluster.clock.now_ms())
+        await _restore_groups(client, nodes, place, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
-            await restore_security(client, image)
-    await finish_topics(client, name, [each.name for each in topics])
+            await restore_security(client, nodes, image)
+    await finish_topics(client, name, [*(each.name for each in chosen), *([SCHEMA_TOPIC] if registry else [])])
     seconds = client.cluster.clock.monotonic() - started_s
     size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
-    talk(f"Restored {counted(len(topics), 'topic')} with {size} from {name} in {seconds:.1f} s.")
+    what = counted(len(chosen), "topic") + ("" if topics is chosen else " and all schemas")
+    talk(f"Restored {what} with {size} from {name} in {seconds:.1f} s.")
     machines = count_machines(client)
     if fewer := [each.name for each in topics if each.topic.replication_factor > machines]:
         talk(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
@@ -92,9 +124,26 @@ async def restore(client: "Client", place: Place, wanted: Selection) -> None:
             f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
             "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
         )
-    if skips_schemas:
-        message = "the schemas were not restored, because this cluster has schemas of its own."
-        raise incomplete(message, "Records that need them cannot be decoded. Restore into a cluster without schemas.")
+    if schema_error is not None:
+        raise schema_error
+
+
+async def _warn_if_partial(place: Place, name: str, backup: Backup, image: MetadataImage, wanted: Selection) -> None:
+    """Warn if the backup was made without records, or without topics that are wanted."""
+    copied = {topic.name for topic in backup.topics}
+    missing = [topic for topic in matching(wanted.pattern or ".*", image.topics) if topic not in copied]
+    if not backup.has_records:
+        problem = "only metadata, so its topics are restored without records and schemas"
+    elif backup.pattern is not None and (missing or wanted.pattern is None):
+        problem = f"only the topics that match {backup.pattern}" + (f", not {some_of(missing)}" if missing else "")
+    else:
+        return
+    hint = ""
+    if other := await newest_complete(place):
+        hint = f" The newest full backup is chosen by --backup {other}"
+    elif not backup.has_records and (other := await newest_with_records(place)):
+        hint = f" The newest one with records is chosen by --backup {other}"
+    talk(f"Warning: the backup {name} has {problem}.{hint}")
 
 
 async def _security_mode(client: "Client") -> str:
@@ -105,10 +154,9 @@ async def _security_mode(client: "Client") -> str:
 
 
 def _chosen(backup: Backup, image: MetadataImage, wanted: Selection) -> list[Restoring]:
-    """Return the topics to restore. Raises NotFound if none matches."""
+    """Return the topics to restore, without the registry. Raises NotFound if none matches."""
     copies = {topic.name: topic.logs for topic in backup.topics}
-    left_out = INTERNAL_TOPICS - {SCHEMA_TOPIC} if wanted.is_whole else INTERNAL_TOPICS
-    names = [name for name in (copies if backup.has_records else image.topics) if name not in left_out]
+    names = [name for name in (copies if backup.has_records else image.topics) if name not in INTERNAL_TOPICS]
     chosen = sorted(names) if wanted.pattern is None else matching(wanted.pattern, names)
     if wanted.pattern is not None and not chosen:
         raise NotFound(f"the backup has no topic that matches {wanted.pattern}.")
@@ -118,8 +166,8 @@ def _chosen(backup: Backup, image: MetadataImage, wanted: Selection) -> list[Res
 async def _check_files(place: Place, backup: Backup, topics: Iterable[Restoring]) -> None:
     """Raise BackupDamaged if a file is missing or has another size. Its content is checked when it is read."""
     sizes = await place.sizes(DATA)
-    progress_logs = (log for topic in backup.topics if topic.name in INTERNAL_TOPICS for log in topic.logs)
-    for log in (*progress_logs, *(log for each in topics for log in each.logs)):
+    internal_logs = (log for topic in backup.topics if topic.name in INTERNAL_TOPICS for log in topic.logs)
+    for log in (*internal_logs, *(log for each in topics for log in each.logs)):
         for part in log.parts:
             if part.name not in sizes:
                 raise BackupDamaged(f"{place}/{part.name} is missing, so nothing was restored.")
@@ -127,7 +175,10 @@ async def _check_files(place: Place, backup: Backup, topics: Iterable[Restoring]
                 raise BackupDamaged(f"{place}/{part.name} is damaged, so nothing was restored.")
 
 
-async def _restore_records(nodes: Nodes, place: Place, logs: list[tuple[TopicIdPartition, LogCopy]]) -> LogRestorer:
+async def _restore_records(
+    nodes: Nodes, place: Place, topics: Iterable[Restoring], ids: Mapping[str, TopicId]
+) -> LogRestorer:
+    logs = [(TopicIdPartition(ids[each.name], log.partition), log) for each in topics for log in each.logs]
     size = sum(part.size for _, log in logs for part in log.parts)
     with progress("Restoring", size, in_bytes=True) as bar:
         restorer = LogRestorer(nodes, place, bar)
@@ -142,13 +193,21 @@ async def _restore_groups(
     place: Place,
     backup: Backup,
     image: MetadataImage,
-    topics: Iterable[Restoring],
+    topics: Sequence[Restoring],
     ids: Mapping[str, TopicId],
-    prefix: str,
+    wanted: Selection,
 ) -> None:
+    prefix = wanted.prefix
     stored = await read_progress(place, backup)
     names = {(each.topic.name, each.topic.topic_id): each.name for each in topics}
     new = {topic_id: (name, ids[name]) for (_, topic_id), name in names.items()}
     groups = await restore_offsets(client, stored, names, prefix)
     groups |= await restore_queues(client, nodes, stored, new, prefix)
-    await restore_group_settings(client, image, groups, prefix)
+    others = image.group_configs.keys() - groups
+    if wanted.pattern is not None:  # only the groups that these topics name
+        named = {group for each in topics for group in groups_of(each.topic.configs.get(RETENTION_GROUPS, ""))}
+        if unrelated := sorted(others - named - stored.offsets.keys() - {group for group, _, _ in stored.queues}):
+            talk(f"With --topic, the settings of groups without progress are not restored: {some_of(unrelated)}.")
+        others &= named
+    groups |= await groups_without_progress(client, nodes, image, others, prefix)
+    await restore_group_settings(client, image, groups, prefix, ids.keys())

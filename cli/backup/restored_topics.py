@@ -38,7 +38,7 @@ async def begin_topics(
 ) -> dict[str, TopicId] | None:
     """Make all topics, and return their new ids by name. None: an earlier attempt has restored all records.
 
-    All topics get ``configs``, also those of an earlier attempt. Groups in their configs get ``prefix``.
+    All but the registry get ``configs``, also those of an earlier attempt. Groups in their configs get ``prefix``.
 
     Raises TopicExists if another topic has one of the names. Nothing is changed then.
     """
@@ -48,7 +48,8 @@ async def begin_topics(
 
     async def configure_found() -> None:
         if configs:
-            await together(AT_ONCE, (partial(client.admin.alter_topic_config, name, dict(configs)) for name in found))
+            names = (name for name in found if name != SCHEMA_TOPIC)
+            await together(AT_ONCE, (partial(client.admin.alter_topic_config, name, dict(configs)) for name in names))
 
     if RESTORED + backup in found.values():
         await configure_found()
@@ -56,10 +57,10 @@ async def begin_topics(
     if taken := sorted(name for name, mark in found.items() if mark != RESTORING + backup):
         _, is_unfinished, other = marks[taken[0]].partition(":")
         half = f" The backup {other} was not restored completely." if is_unfinished else ""
-        raise TopicExists(
-            f"there is a topic {taken[0]} already, so nothing was restored.{half}",
-            hint="Restore beside it with --as PREFIX. Or remove it first: ottla topic rm " + taken[0],
-        )
+        hint = "Restore beside it with --as PREFIX. Or remove it first: ottla topic rm " + taken[0]
+        if taken[0] == SCHEMA_TOPIC and is_unfinished:  # it can be neither renamed nor removed
+            hint = f"Finish that restore first, with --backup {other}"
+        raise TopicExists(f"there is a topic {taken[0]} already, so nothing was restored.{half}", hint=hint)
     await configure_found()
     machines = count_machines(client)
 
@@ -71,7 +72,7 @@ async def begin_topics(
             each.name,
             partitions=len(each.topic.partitions),
             replication=min(each.topic.replication_factor, machines),
-            config={**kept, **configs, RESTORE_BACKUP: RESTORING + backup},
+            config={**kept, **({} if each.name == SCHEMA_TOPIC else configs), RESTORE_BACKUP: RESTORING + backup},
         )
 
     await together(AT_ONCE, (partial(make, each) for each in topics if each.name not in found))
@@ -102,10 +103,9 @@ async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> No
         await together(AT_ONCE, (partial(mark, name, value) for name in ours))
 
 
-async def has_other_schemas(client: Client, backup: str) -> bool:
-    """Return whether the cluster has a schema registry that is not from this backup."""
-    mark = (await _marks(client)).get(SCHEMA_TOPIC)
-    return mark is not None and not mark.endswith(f":{backup}")
+async def unfinished_topics(client: Client, backup: str) -> list[str]:
+    """Return the topics into which this backup is being restored."""
+    return sorted(name for name, mark in (await _marks(client)).items() if mark == RESTORING + backup)
 
 
 async def _marks(client: Client) -> dict[str, str]:

@@ -1,9 +1,11 @@
 """`ottla backup ls` and `ottla backup verify`."""
 
+from collections.abc import Collection
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
+from ottla.client.errors import OttlaError
 from ottla.protocol.group_fields import INTERNAL_TOPICS
 
 from ..incomplete import incomplete, some_of
@@ -12,7 +14,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED
 from ..progress import progress
 from .contents import BACKUPS, DATA, Backup, BackupDamaged, Stored, name_in
 from .places import Place
-from .stored import existing_names, names_of, read_backup, read_stored
+from .stored import existing_names, marked_files, marker_of, names_of, read_backup, read_stored
 from .together import together
 
 COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
@@ -64,13 +66,34 @@ async def verify(place: Place, name: str | None) -> int:
             problems.append(str(error))
     if name is None:
         problems += await _strange(place)
-    problems += await _damaged(place, files)
+    damaged = await _damaged(place, files)
+    problems += sorted(damaged.values())
     for problem in problems:
-        print(problem)
+        print(problem, flush=True)
+    await _mark(place, damaged.keys(), files.keys() - damaged.keys())
     if not problems:
         size = show_bytes(sum(file.size for file in files.values()))
         talk(f"{counted(len(names), 'backup')}, {size}: no problems found.")
     return EXIT_FAILED if problems else EXIT_DONE
+
+
+async def _mark(place: Place, damaged: Collection[str], intact: set[str]) -> None:
+    """Mark the damaged files, so that the next backup does not reuse them, and say what to do."""
+    try:
+        for file in await marked_files(place) & intact:
+            await place.remove(marker_of(file))
+        for file in damaged:
+            await place.write(marker_of(file), [b""])
+        await place.settle()
+    except OttlaError as error:
+        if damaged:
+            talk(f"The damaged files cannot be marked: {error} Delete them, or the next backup may reuse them.")
+        return
+    if damaged:
+        talk(
+            f"Marked {counted(len(damaged), 'file')} as damaged. "
+            f"Make a new backup, which stores the records again: ottla backup create {place}"
+        )
 
 
 async def _strange(place: Place) -> list[str]:
@@ -85,7 +108,8 @@ def _is_sha256(name: str) -> bool:
     return len(name) == 64 and not set(name) - set("0123456789abcdef")
 
 
-async def _damaged(place: Place, files: dict[str, Stored]) -> list[str]:
+async def _damaged(place: Place, files: dict[str, Stored]) -> dict[str, str]:
+    """Return the problem of each damaged or missing file, by name."""
     with progress("Reading", sum(file.size for file in files.values()), in_bytes=True) as bar:
 
         async def problem_of(file: Stored) -> str | None:
@@ -98,4 +122,4 @@ async def _damaged(place: Place, files: dict[str, Stored]) -> list[str]:
             return None
 
         found = await together(AT_ONCE, (partial(problem_of, file) for file in files.values()))
-    return sorted(problem for problem in found if problem is not None)
+    return {file: problem for file, problem in zip(files, found, strict=True) if problem is not None}

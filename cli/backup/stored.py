@@ -1,10 +1,11 @@
 """Finds the backups in a place, and checks their files."""
 
 import hashlib
+from collections.abc import Callable
 from contextlib import suppress
 
 from ..problems import NotFound
-from .contents import BACKUPS, SUFFIX, Backup, BackupDamaged, Stored, decode_backup, name_in
+from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, Stored, decode_backup, name_in
 from .places import Place
 
 
@@ -42,11 +43,30 @@ async def newest_backups(place: Place, count: int) -> list[Backup]:
 
 async def newest_with_records(place: Place) -> str | None:
     """Return the name of the newest backup that has more than metadata, or None. Damaged ones are left out."""
+    return await _newest(place, lambda backup: backup.has_records)
+
+
+async def newest_complete(place: Place) -> str | None:
+    """Return the same for backups that have the records of all topics."""
+    return await _newest(place, lambda backup: backup.has_records and backup.pattern is None)
+
+
+async def _newest(place: Place, is_wanted: Callable[[Backup], bool]) -> str | None:
     for name in reversed(await names_of(place)):
         with suppress(BackupDamaged):
-            if (await read_backup(place, name))[1].has_records:
+            if is_wanted((await read_backup(place, name))[1]):
                 return name
     return None
+
+
+def marker_of(file: str) -> str:
+    """Return the name of the marker for a damaged file in ``data/``."""
+    return DAMAGED + file.removeprefix(DATA)
+
+
+async def marked_files(place: Place) -> set[str]:
+    """Return the files in ``data/`` that are marked as damaged."""
+    return {DATA + marker.removeprefix(DAMAGED) for marker in await place.sizes(DAMAGED)}
 
 
 async def read_stored(place: Place, file: Stored) -> bytes:

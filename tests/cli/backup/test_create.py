@@ -107,6 +107,28 @@ def test_what_is_strange_damaged_or_missing_is_named(
     assert sorted(said) == sorted(f"{tmp_path}/{each}." for each in expected)
 
 
+def test_a_file_that_verify_found_damaged_is_stored_again(servers: LocalCluster, tmp_path: Path, capsys) -> None:
+    create = ["backup", "create", str(tmp_path), "--servers", ",".join(servers)]
+    verify = ["backup", "verify", str(tmp_path)]
+    with ottla_sync(servers) as client, client.producer() as producer:
+        client.admin.create_topic("orders", partitions=1)
+        producer.send("orders", b"tea")
+        assert run(create) == 0
+        for file in newest(tmp_path).files().values():
+            (tmp_path / file.name).write_bytes(bytes(file.size))
+        assert run(verify) == 1
+        assert "Make a new backup" in capsys.readouterr().err
+        assert run(create) == 0
+        client.admin.delete_topic("orders")
+    assert not list(tmp_path.glob("damaged/*"))
+    assert run([*verify, "--backup", capsys.readouterr().out.strip()]) == 0
+
+
+def test_a_missing_directory_is_not_found(tmp_path: Path) -> None:
+    assert [run(["backup", verb, str(tmp_path / "none")]) for verb in ("ls", "verify")] == [3, 3]
+    assert run(["backup", "ls", str(tmp_path)]) == 0
+
+
 def test_a_damaged_manifest_is_no_backup(
     servers: LocalCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

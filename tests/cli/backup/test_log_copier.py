@@ -99,7 +99,7 @@ async def test_the_leader_is_asked_last(answers: tuple[Answer, ...], asked: list
     assert content == b"".join(stored(offset) for offset in range(END))
 
 
-async def test_retention_may_delete_the_beginning_meanwhile(tmp_path: Path) -> None:
+async def test_retention_may_delete_the_beginning_meanwhile(tmp_path: Path, capsys) -> None:
     world = World(healthy)
 
     def shortened(request: ReadLogRequest) -> tuple[LogRead, memoryview]:
@@ -111,6 +111,7 @@ async def test_retention_may_delete_the_beginning_meanwhile(tmp_path: Path) -> N
     world.answers = dict.fromkeys((1, 2, 3), shortened)
     copy = await copier(world, tmp_path).copy(LOG, None)
     assert (copy.start, copy.end, [part.start for part in copy.parts]) == (4, END, [4])
+    assert "the backup lacks offsets 0 to 3 of t-0" in capsys.readouterr().err
 
 
 async def test_all_of_it_may_be_deleted_meanwhile(tmp_path: Path) -> None:

@@ -271,6 +271,8 @@ def test_a_damaged_backup_is_refused_by_name(
             spoil(part)
             code, _, err = shell(new, "backup restore DIR", DIR=directory)
             assert (code, f"OTTLA-BACKUP-DAMAGED: {part} {said}" in err) == (1, True), err
+            assert "--backup NAME" in err
+            assert ("ottla topic rm: bills empty orders" in err) == (spoil is damage)
         finally:
             part.unlink(missing_ok=True)
             part.write_bytes(good)

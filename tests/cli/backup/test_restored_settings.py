@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -33,6 +34,7 @@ def client(directory: Path) -> Iterator[sync.Client]:
             producer.send("jobs", b"job")
         admin.set_offsets("workers", {("jobs", 0): 0})
         admin.set_queue("workers", dead_letters="dlq.jobs")
+        admin.set_queue("later", attempts=9)
         admin.pause_queue("jobs", "workers")
         assert run(["backup", "create", str(directory)]) == 0
         admin.alter_broker_config(None, {"log.retention.bytes": None})
@@ -78,7 +80,9 @@ def test_of_several_nodes_the_value_that_deletes_least_counts(name: str, values:
 
 
 def test_names_in_settings_get_the_prefix(client, backup) -> None:
-    backup("restore", "--topic jobs --as b.")
+    messages = backup("restore", "--topic jobs --as b.")
+    assert "The old ones were in dlq.jobs, which was not restored" in messages
+    assert "groups without progress are not restored: later" in messages
     assert configs(client, "b.jobs") == {"retention.groups": "b.workers"}, "inherited limits did not apply to it"
     group = {entry.name: entry.value for entry in client.admin.group_config("b.workers")}
     assert (group["errors.deadletterqueue.topic.name"], group["share.paused.topics"]) == ("dlq.b.jobs", "b.jobs")
@@ -106,3 +110,59 @@ def test_a_backup_without_records_does_not_displace_one_with_them(backup, tmp_pa
     assert f"--backup {full}" in messages
     backup("rm", "--keep 1 -y", tmp_path)
     assert sorted(path.stem for path in tmp_path.glob("backups/*")) == [full, metadata]
+
+
+def test_a_backup_of_some_topics_does_not_displace_a_full_one(client, backup, tmp_path: Path) -> None:
+    for words in ("", "--topic jobs", "--topic old"):
+        backup("create", words, tmp_path)
+    full, _, last = sorted(path.stem for path in tmp_path.glob("backups/*"))
+    messages = backup("restore", "--as e.", tmp_path)
+    assert "has only the topics that match old, not " in messages
+    assert f"--backup {full}" in messages
+    assert attempts(client, "e.later") == "9"
+    backup("rm", "--keep 1 -y", tmp_path)
+    assert sorted(path.stem for path in tmp_path.glob("backups/*")) == [full, last]
+
+
+def attempts(client, group: str) -> str:
+    return next(entry.value for entry in client.admin.group_config(group) if entry.name == "share.delivery.count.limit")
+
+
+def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backup, tmp_path, monkeypatch) -> None:
+    secret = tmp_path / "cluster.key"
+    secret.write_text("0123456789abcdef" * 2)
+    secret.chmod(0o600)
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as old:
+        old.admin.alter_broker_config(None, {"log.retention.ms": 3_600_000, "log.retention.bytes": 1 << 40})
+        old.admin.create_topic("theirs", partitions=1)
+        for name in ("ann", "ci"):
+            old.admin.add_user(name, "a-long-password")
+            old.admin.add_token(name, expires_s=3600)
+            old.admin.grant(name, "produce", "theirs")
+            old.admin.set_quota({"produce": 1e6}, user=name)
+        for group in ("later", "shared"):
+            old.admin.set_queue(group, attempts=9)
+        backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as new:
+        new.admin.create_topic("mine", partitions=1, config={"retention.bytes": -1})
+        new.admin.add_user("ci", "a-long-password", is_super=True)
+        new.admin.set_queue("shared", attempts=4)
+        with monkeypatch.context() as patch:  # ann exists when the last attempt begins, but has no token yet
+            patch.setattr("ottla.cli.backup.restored_settings.CreateAclsRequest", Mock(side_effect=InterruptedError))
+            with pytest.raises(InterruptedError):
+                backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+        new.admin.alter_broker_config(None, {"log.retention.bytes": None})
+        messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+
+        settings = {entry.name: entry.value for entry in new.admin.broker_config(None)}
+        assert (settings["log.retention.ms"], settings["log.retention.bytes"]) == ("604800000", str(1 << 40))
+        assert configs(new, "theirs") == {"retention.ms": "3600000"}
+        assert "log.retention.ms=3600000 is not restored, because it would change mine" in messages
+        assert f"Changed cluster settings: log.retention.bytes={1 << 40}." in messages
+        assert [token.user for token in new.admin.list_tokens()] == ["ann"]
+        assert {entry.principal for entry in new.admin.list_acls()} == {"User:ann"}
+        assert [quota.user for quota in new.admin.list_quotas()] == ["ann"]
+        assert "there already is a user ci. Skipped for this name: 1 token, " in messages
+        assert "user ann" not in messages
+        assert (attempts(new, "later"), attempts(new, "shared")) == ("9", "4")
+        assert "keep their settings: shared." in messages

@@ -1,0 +1,144 @@
+"""Decides whether the schema registry of a backup is restored, and compares it with that of the cluster.
+
+Records name their schema by id, so they are decoded correctly only if each id has the same schema as in the backup.
+"""
+
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+
+from ottla.broker.coordinator.record_wire import BadRecord
+from ottla.broker.schemas.records import Version, decode_record
+from ottla.client.errors import OttlaError
+from ottla.log.batch.records import Record, batches_in
+from ottla.log.environment.storage import Buffer
+from ottla.log.errors import CorruptBatch
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.protocol.backup.requests import LogRead, ReadLogRequest
+from ottla.protocol.group_fields import SCHEMA_TOPIC
+from ottla.protocol.schema_framing import id_in
+from ottla.protocol.schemas import context_of, in_context
+from ottla.raft.metadata.config_tables import RESTORE_BACKUP
+from ottla.raft.metadata.image import MetadataImage
+
+from ..incomplete import incomplete, some_of
+from .contents import Backup, LogCopy
+from .log_copier import READ_BYTES
+from .nodes import Nodes
+from .places import Place
+from .restored_topics import RESTORING, Restoring
+from .stored import read_stored
+
+Versions = Mapping[tuple[str, int], Version]
+"""The content of a registry, by subject and version."""
+
+
+def registry_in(backup: Backup, image: MetadataImage) -> Restoring | None:
+    """Return the registry's topic, or None if the backup has no copy of it. It never gets a prefix."""
+    copy = next((topic for topic in backup.topics if topic.name == SCHEMA_TOPIC), None)
+    return None if copy is None else Restoring(image.topics[SCHEMA_TOPIC], SCHEMA_TOPIC, copy.logs)
+
+
+def has_registry(nodes: Nodes) -> bool:
+    """Return whether the cluster has a registry, other than one whose restore is unfinished."""
+    found = (topic for topic in nodes.topics.values() if topic.name == SCHEMA_TOPIC)
+    return any(not topic.configs.get(RESTORE_BACKUP, "").startswith(RESTORING) for topic in found)
+
+
+async def check_without_registry(place: Place, topics: Sequence[Restoring]) -> OttlaError | None:
+    """Return the error for topics that need the registry which their backup lacks, or None. Raises BackupDamaged."""
+    names = [each.name for each in topics if await _ids_in(place, each.logs)]
+    if not names:
+        return None
+    return incomplete(
+        f"records of {some_of(names)} have schema ids, but this backup has no schemas.",
+        "They may be decoded with the wrong schema. Restore a backup of all topics, or use: ottla schema copy",
+    )
+
+
+async def compare_registries(
+    nodes: Nodes, place: Place, registry: Restoring, topics: Sequence[Restoring] | None
+) -> OttlaError | None:
+    """Return the error for schemas that the cluster lacks or has under other ids, or None. Raises OttlaError.
+
+    Only the schemas of ``topics`` count: those of their subjects and of their records. None: all count.
+    """
+    stored = _versions([record async for record in _stored_records(place, registry.logs)])
+    present = _versions([record async for record in _present_records(nodes)])
+    meanings = {(context_of(each.subject), each.id): _meaning(each, present) for each in present.values()}
+    differing = [
+        each for each in stored.values() if meanings.get((context_of(each.subject), each.id)) != _meaning(each, stored)
+    ]
+    if differing and topics is not None:
+        subjects = {f"{each.topic.name}-{part}" for each in topics for part in ("key", "value")}
+        ids = await _ids_in(place, [log for each in topics for log in each.logs])
+        differing = [each for each in differing if each.subject in subjects or each.id in ids]
+    if not differing:
+        return None
+    names = some_of(sorted({f"{each.id} ({each.subject})" for each in differing}))
+    return incomplete(
+        "the schemas were not restored, because this cluster has schemas of its own. "
+        f"These ids are missing here or have another schema: {names}.",
+        "Records with these ids cannot be decoded, or are decoded wrongly. Restore into a cluster without schemas.",
+    )
+
+
+def _meaning(version: Version, versions: Versions, path: tuple[Version, ...] = ()) -> tuple[object, ...]:
+    """Return what decides how a record is decoded: the schema, and those that it refers to."""
+    referred = []
+    for each in version.references:
+        other = versions.get((in_context(context_of(version.subject), each.subject), each.version))
+        is_known = other is not None and other not in path
+        referred.append((each.name, _meaning(other, versions, (*path, version)) if other and is_known else None))
+    return version.schema_type, version.schema, tuple(referred)
+
+
+def _versions(records: Iterable[Record]) -> Versions:
+    versions: dict[tuple[str, int], Version] = {}
+    for each in records:
+        try:
+            record = decode_record(each.key or b"", each.value)
+        except BadRecord as error:
+            raise OttlaError(f"the record at offset {each.offset} of {SCHEMA_TOPIC} is invalid: {error}.") from error
+        if record is not None and isinstance(record.value, Version):
+            versions[record.subject, record.version] = record.value
+        elif record is not None and record.kind == "SCHEMA":
+            versions.pop((record.subject, record.version), None)
+    return versions
+
+
+async def _ids_in(place: Place, logs: Iterable[LogCopy]) -> set[int]:
+    """Return the schema ids in the keys and values of these logs."""
+    ids = {id_in(data) async for each in _stored_records(place, logs) for data in (each.key, each.value) if data}
+    return {each for each in ids if each is not None}
+
+
+async def _stored_records(place: Place, logs: Iterable[LogCopy]) -> AsyncIterator[Record]:
+    for log in logs:
+        for part in log.parts:
+            for record in _records(await read_stored(place, part)):
+                if record.offset >= log.start:
+                    yield record
+
+
+async def _present_records(nodes: Nodes) -> AsyncIterator[Record]:
+    """Yield the records of the cluster's registry. Raises OttlaError."""
+    topics = [(topic_id, topic) for topic_id, topic in nodes.topics.items() if topic.name == SCHEMA_TOPIC]
+    places = [
+        TopicIdPartition(TopicId(topic_id), each.partition) for topic_id, topic in topics for each in topic.partitions
+    ]
+    for place, log in (await nodes.describe_logs(places)).items():
+        offset = log.start
+        while offset < log.end:
+            if (leader := nodes.leader(place)) is None:
+                raise OttlaError(f"{SCHEMA_TOPIC} has no leader.", code="OTTLA-LEADER-NOT-AVAILABLE")
+            _, data = await nodes.ask(leader, ReadLogRequest(*place, offset, log.end, READ_BYTES), LogRead)
+            offset = max((batch.next_offset for batch in batches_in(data)), default=log.end)
+            for record in _records(data):
+                yield record
+
+
+def _records(data: Buffer) -> Iterator[Record]:
+    for batch in batches_in(data):
+        try:
+            yield from () if batch.is_control else batch.records()
+        except CorruptBatch:  # a log may hold such a batch, and no consumer can decode it with any schema
+            continue
