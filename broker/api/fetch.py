@@ -44,7 +44,7 @@ class LongPolls:
 
     def __init__(self) -> None:
         self.ended = False
-        self._waiting: set[_LongPoll] = set()
+        self._waiting: dict[_LongPoll, None] = {}  # in order, so that simulations repeat
 
     def end(self) -> None:
         """Answer all waiting fetches, and all later ones, without waiting."""
@@ -60,11 +60,11 @@ class LongPolls:
 
     def add(self, poll: _LongPoll) -> None:
         """Add a waiting fetch."""
-        self._waiting.add(poll)
+        self._waiting[poll] = None
 
     def remove(self, poll: _LongPoll) -> None:
         """Remove a fetch that does not wait any more."""
-        self._waiting.discard(poll)
+        self._waiting.pop(poll, None)
 
 
 async def fetch(
