@@ -48,7 +48,7 @@ def test_prometheus_accepts_the_files(tmp_path: Path, capfd: pytest.CaptureFixtu
     command = ["promtool", "check", "config", "prometheus.yml"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    assert "24 rules found" in done.stdout
+    assert f"{RULES.count('- alert:')} rules found" in done.stdout
     assert run(["generate", "prometheus", "--nodes", "a,b", "--to", str(tmp_path)]) != 0
     assert "exists already" in capfd.readouterr().err
 
