@@ -28,6 +28,7 @@ from ottla.raft.metadata.security.state import User
 
 from ..incomplete import check_complete, some_of
 from ..output import counted, talk
+from .inherited_settings import BY_AGE, BY_SIZE, POLICY
 from .nodes import Nodes
 
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"
@@ -81,10 +82,11 @@ async def restore_cluster_settings(
     if not configs:
         return {}
     _, present = await nodes.read_metadata()
-    others = [
-        topic for name, topic in sorted(present.topics.items()) if name not in restored and name not in INTERNAL_TOPICS
-    ]
-    inherited = {topic.name: _inherited_values(present, topic) for topic in others}
+    inherited = {
+        name: _inherited_values(present, topic)
+        for name, topic in sorted(present.topics.items())
+        if name not in restored
+    }
     applied = {}
     for name, value in sorted(configs.items()):
         affected = []
@@ -106,11 +108,15 @@ async def restore_cluster_settings(
 
 
 def _inherited_values(image: MetadataImage, topic: Topic) -> dict[str, set[str]]:
-    """Return the values that a topic inherits on the nodes of its replicas, by config."""
+    """Return the values that a topic inherits on the nodes of its replicas, by config.
+
+    Internal topics appear in a new cluster, too. For them, only the configs that would delete records count.
+    """
+    deleting = () if topic.configs.get(POLICY) == "compact" else (POLICY, BY_AGE, BY_SIZE)
     values: dict[str, set[str]] = {}
     for node in {node for partition in topic.partitions for node in partition.replicas}:
         for name, setting in topic_settings(image, topic, node).items():
-            if setting.source != "topic":
+            if setting.source != "topic" and (topic.name not in INTERNAL_TOPICS or name in deleting):
                 values.setdefault(name, set()).add(setting.value)
     return values
 

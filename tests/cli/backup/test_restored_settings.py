@@ -5,11 +5,16 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.cli.backup.inherited_settings import _keeping_most
+from ottla.cli.backup.metadata import image_in
+from ottla.cli.backup.restored_settings import _inherited_values
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
+
+from .backed_up import newest
 
 LONG_AGO_MS = 1_704_067_200_000
 
@@ -133,7 +138,7 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
     secret.write_text("0123456789abcdef" * 2)
     secret.chmod(0o600)
     with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as old:
-        old.admin.alter_broker_config(None, {"log.retention.ms": 3_600_000, "log.retention.bytes": 1 << 40})
+        old.admin.alter_broker_config(None, {"log.retention.ms": 3_600_000, "log.segment.bytes": 1 << 24})
         old.admin.create_topic("theirs", partitions=1)
         for name in ("ann", "ci"):
             old.admin.add_user(name, "a-long-password")
@@ -144,21 +149,21 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
             old.admin.set_queue(group, attempts=9)
         backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
     with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as new:
-        new.admin.create_topic("mine", partitions=1, config={"retention.bytes": -1})
+        new.admin.create_topic("mine", partitions=1, config={"segment.bytes": 1 << 20})
         new.admin.add_user("ci", "a-long-password", is_super=True)
         new.admin.set_queue("shared", attempts=4)
         with monkeypatch.context() as patch:  # ann exists when the last attempt begins, but has no token yet
             patch.setattr("ottla.cli.backup.restored_settings.CreateAclsRequest", Mock(side_effect=InterruptedError))
             with pytest.raises(InterruptedError):
                 backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
-        new.admin.alter_broker_config(None, {"log.retention.bytes": None})
+        new.admin.alter_broker_config(None, {"log.segment.bytes": None})
         messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
 
         settings = {entry.name: entry.value for entry in new.admin.broker_config(None)}
-        assert (settings["log.retention.ms"], settings["log.retention.bytes"]) == ("604800000", str(1 << 40))
+        assert (settings["log.retention.ms"], settings["log.segment.bytes"]) == ("604800000", str(1 << 24))
         assert configs(new, "theirs") == {"retention.ms": "3600000"}
         assert "log.retention.ms=3600000 is not restored, because it would change mine" in messages
-        assert f"Changed cluster settings: log.retention.bytes={1 << 40}." in messages
+        assert f"Changed cluster settings: log.segment.bytes={1 << 24}." in messages
         assert [token.user for token in new.admin.list_tokens()] == ["ann"]
         assert {entry.principal for entry in new.admin.list_acls()} == {"User:ann"}
         assert [quota.user for quota in new.admin.list_quotas()] == ["ann"]
@@ -166,3 +171,16 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
         assert "user ann" not in messages
         assert (attempts(new, "later"), attempts(new, "shared")) == ("9", "4")
         assert "keep their settings: shared." in messages
+
+
+@pytest.mark.parametrize(
+    ("name", "own", "protected"),
+    [
+        ("__audit", {"retention.ms": "5"}, {"cleanup.policy", "retention.bytes"}),
+        ("__consumer_offsets", {"cleanup.policy": "compact"}, set()),
+    ],
+)
+def test_internal_topics_are_protected_from_deletion(directory, client, name, own, protected) -> None:
+    made = newest(directory)
+    image = image_in((directory / made.metadata.name).read_bytes(), made.cluster_id)
+    assert _inherited_values(image, replace(image.topics["old"], name=name, configs=own)).keys() == protected
