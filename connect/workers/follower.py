@@ -49,6 +49,8 @@ class Follower:
                         self._tell()
             except OttlaError as error:
                 log.warning("%s cannot be read: %s", self._topic, error)
+                if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":  # the log was truncated: read it from its beginning
+                    self._ends.clear()
             await asyncio.sleep(PAUSE_S)
 
     def _take(self, record: Any) -> None:
