@@ -47,7 +47,8 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
             fields[field] = _typed(name, value)
     if INTERNAL_SEGMENT_BYTES in topic.configs:
         fields["segment_bytes"] = int(topic.configs[INTERNAL_SEGMENT_BYTES])
-    if topic.configs.get(RETENTION_GROUPS):  # only what these groups have finished is deleted
+    # Only what these groups have finished is deleted, and of the queues' state only what is not needed any more.
+    if topic.configs.get(RETENTION_GROUPS) or topic.name == "__share_group_state":
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
     return LogConfig(**fields)
 

@@ -44,6 +44,15 @@ def test_our_defaults_are_the_rules_defaults(level: int) -> None:
     assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig()
 
 
+def test_the_state_of_queues_inherits_no_retention() -> None:
+    quorum = SmallQuorum(A)
+    create(quorum)
+    alter(quorum, "", log_retention_bytes="1000")
+    topic = quorum.image.topics["t"]
+    state = msgspec.structs.replace(topic, name="__share_group_state")
+    assert [log_config(quorum.image, each, A).retention_bytes for each in (topic, state)] == [1000, None]
+
+
 def test_the_nearest_setting_wins() -> None:
     quorum = SmallQuorum(A)
     create(quorum)
