@@ -5,6 +5,7 @@ import os
 import shutil
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.protocol.jobs import DELIVER_AT
@@ -105,8 +106,11 @@ class _Worker:
             stderr=asyncio.subprocess.PIPE,
             env={**os.environ, **_environment(job)},
         )
+        assert process.stdin is not None
+        assert process.stderr is not None
         try:
-            _, errors = await process.communicate(job.value or b"")
+            _, errors = await asyncio.gather(_feed(process.stdin, job.value or b""), process.stderr.read())
+            await process.wait()
         except BaseException:
             await _end(process)
             raise
@@ -114,6 +118,13 @@ class _Worker:
             os.write(2, errors)
         lines = errors.decode(errors="replace").strip().splitlines()
         return process.returncode or 0, lines[-1][:REASON_MAX] if lines else ""
+
+
+async def _feed(stdin: asyncio.StreamWriter, data: bytes) -> None:
+    """Write a program's input. It need not read that: its exit code decides."""
+    with closing(stdin), suppress(ConnectionError, RuntimeError):  # uvloop raises the latter for a closed pipe
+        stdin.write(data)
+        await stdin.drain()
 
 
 def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
