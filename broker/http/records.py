@@ -15,9 +15,10 @@ from ottla.client.last_records import in_time_order
 from ottla.client.producer import Producer
 from ottla.client.records import ConsumerRecord
 from ottla.log.environment.clock import Clock
+from ottla.protocol.records import EARLIEST
 
 from .event_format import LAST_EVENT_ID, SSE
-from .event_ids import STATES_LEVEL, BadEventId, positions_of
+from .event_ids import STATES_LEVEL, BadEventId, Position, positions_of
 from .events import READ_AHEAD, EventStream
 from .memory import DecodedBatches, request_memory
 from .problem import problem
@@ -122,6 +123,9 @@ class RecordsDoor:
             one = options.partition
             resumed = {} if not seen else positions_of(seen, known.topic_id, one, len(known.partitions))
             async with open_consumer(client, topic, options, batches, resumed, **READ_AHEAD) as source:
+                if one is None and not resumed and options.start == EARLIEST:  # so that a reconnect notices all gaps
+                    for number, begin in (await source.consumer.beginning_offsets()).items():
+                        source.positions.setdefault(number, Position(begin))
                 stream = EventStream(
                     request,
                     source,

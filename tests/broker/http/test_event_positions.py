@@ -1,5 +1,6 @@
 """Event streams report what happens to their log, and no route ignores ``dry_run``."""
 
+import asyncio
 import re
 from unittest.mock import AsyncMock, Mock
 
@@ -30,6 +31,18 @@ async def test_a_trim_during_a_stream_gives_a_gap(tmp_path) -> None:
         gap, *records = parsed(await response.text())
         assert (gap.name, gap.data) == ("gap", {"partition": 0, "from": 2, "to": 6})
         assert [record.data["offset"] for record in records] == [6, 7]
+
+
+async def test_a_reconnect_gives_a_gap_for_a_partition_of_which_nothing_was_sent(tmp_path) -> None:
+    async with served(tmp_path) as (node, session), connect(f"127.0.0.1:{node.port}") as client:
+        await client.admin.create_topic("t", partitions=2)
+        async with client.producer() as producer:
+            await asyncio.gather(*(producer.send("t", b"x", partition=number % 2) for number in range(6)))
+        [first] = parsed(await (await session.get(f"{RECORDS}?limit=1", headers=EVENTS)).text())
+        await client.admin.delete_records("t", {0: 2, 1: 2})
+        again = await session.get(f"{RECORDS}?limit=2", headers=EVENTS | {"Last-Event-ID": first.identity})
+        gaps = [each.data for each in parsed(await again.text()) if each.name == "gap"]
+        assert sorted((gap["from"], gap["to"]) for gap in gaps) == [(0, 2), (1, 2)]
 
 
 async def test_a_new_stream_waits_if_the_budget_is_full(tmp_path) -> None:
