@@ -7,6 +7,7 @@ from typing import Any
 from ottla.client.administration.schemas import SchemaRefused, ask_registry
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
+from ottla.client.errors import OttlaError
 from ottla.protocol.schemas import context_of, in_context
 
 from ..output import talk
@@ -48,6 +49,7 @@ async def _take_over(cluster: Cluster, theirs: Registry, *, dry_run: bool) -> st
     ]
     count = f"{len(missing)} of {len(versions)} versions"
     if dry_run:
+        await _check_modes(cluster, missing, outdated)
         with validating():
             await _validate(cluster, theirs, missing, outdated)
         return f"Would copy {count}, and delete {len(outdated)} softly as they are there."
@@ -80,6 +82,29 @@ async def _validate(cluster: Cluster, theirs: Registry, missing: list[dict[str, 
             await ask_registry(cluster, "POST", *path, body=version, validate_only=True)
     for subject, settings in theirs.settings.items():
         await _set(cluster, subject, settings, validate_only=True)
+
+
+async def _check_modes(cluster: Cluster, missing: list[dict[str, Any]], outdated: list[Place]) -> None:
+    """Raise OttlaError if the mode of a subject or its context prevents the copy, which sets only the global mode."""
+    imported = {version["subject"] for version in missing}
+    for subject in sorted(imported | {subject for subject, _ in outdated}):
+        scope, mode = await _own_mode(cluster, subject)
+        if mode == "READONLY" or (mode != "IMPORT" and subject in imported):
+            raise OttlaError(
+                f"{subject} cannot be copied, because it is in mode {mode}.",
+                hint=f"Change the mode with: ottla schema set {scope} mode=IMPORT",
+            )
+
+
+async def _own_mode(cluster: Cluster, subject: str) -> tuple[str, str]:
+    """Return the subject or context that decides the mode of a subject during a copy, and that mode."""
+    for scope in filter(None, (subject, in_context(context_of(subject), ""))):
+        try:
+            return scope, (await ask_registry(cluster, "GET", "mode", scope))["mode"]
+        except SchemaRefused as refused:
+            if refused.status != 404:
+                raise
+    return "", "IMPORT"
 
 
 def _references(version: dict[str, Any]) -> list[Place]:

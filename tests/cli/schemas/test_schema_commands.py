@@ -130,3 +130,9 @@ def test_another_registry_is_taken_over(
         assert "It is in mode READWRITE now" in ottla(new, "copy", url)
         user.write_text('syntax = "proto3"; message Later {}')
         assert "with the id 3" in ottla(new, "add", "later", user)
+        ottla(old, "add", "own", money)
+        for mode, code in (("READWRITE", 1), ("READONLY", 1), ("IMPORT", 0)):
+            ottla(new, "set", "own", f"mode={mode}")
+            for flags in (["--dry-run"], []):
+                assert run(["schema", "copy", url, *flags, "--servers", *new]) == code
+                assert (f"in mode {mode}" in "".join(capfd.readouterr())) == bool(code)
