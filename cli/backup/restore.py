@@ -24,12 +24,12 @@ from .nodes import Nodes
 from .places import Place
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_logs import LogRestorer
-from .restored_schemas import check_without_registry, compare_registries, has_registry, registry_in
+from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
+from .restored_security import restore_security
 from .restored_settings import (
     groups_without_progress,
     restore_cluster_settings,
     restore_group_settings,
-    restore_security,
 )
 from .restored_topics import Restoring, begin_topics, count_machines, finish_topics, unfinished_topics
 from .stored import newest_complete, newest_with_records, read_backup, read_stored
@@ -98,6 +98,8 @@ async def _restore(client: "Client", place: Place, wanted: Selection, name: str,
         for part in (part for log in registry.logs for part in log.parts):
             await read_stored(place, part)  # an unfinished registry could not be removed
         topics = [*chosen, registry]
+    if registry is not None and schema_error is None:
+        schema_error = await check_subjects(nodes, place, registry, chosen, wanted.configs)
     ids = await begin_topics(client, name, topics, wanted.configs, wanted.prefix)
     if ids is not None:
         applied = await restore_cluster_settings(client, nodes, image, ids.keys()) if wanted.is_whole else None
@@ -110,7 +112,7 @@ async def _restore(client: "Client", place: Place, wanted: Selection, name: str,
         await warn_of_retention(restorer, chosen, effective, client.cluster.clock.now_ms())
         await _restore_groups(client, nodes, place, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
-            await restore_security(client, nodes, image)
+            await restore_security(client, nodes, image, ids.keys())
     await finish_topics(client, name, [*(each.name for each in chosen), *([SCHEMA_TOPIC] if registry else [])])
     seconds = client.cluster.clock.monotonic() - started_s
     size = show_bytes(sum(part.size for each in topics for log in each.logs for part in log.parts))
@@ -201,6 +203,7 @@ async def _restore_groups(
     stored = await read_progress(place, backup)
     names = {(each.topic.name, each.topic.topic_id): each.name for each in topics}
     new = {topic_id: (name, ids[name]) for (_, topic_id), name in names.items()}
+    existing = {group.group_id for group in (await client.admin.list_groups()).groups}
     groups = await restore_offsets(client, stored, names, prefix)
     groups |= await restore_queues(client, nodes, stored, new, prefix)
     others = image.group_configs.keys() - groups
@@ -210,4 +213,4 @@ async def _restore_groups(
             talk(f"With --topic, the settings of groups without progress are not restored: {some_of(unrelated)}.")
         others &= named
     groups |= await groups_without_progress(client, nodes, image, others, prefix)
-    await restore_group_settings(client, image, groups, prefix, ids.keys())
+    await restore_group_settings(client, nodes, image, groups, prefix, ids.keys(), existing)

@@ -18,8 +18,10 @@ from ottla.protocol.schema_framing import id_in
 from ottla.protocol.schemas import context_of, in_context
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.schema_configs import BY_BOTH, BY_RECORD
 
 from ..incomplete import incomplete, some_of
+from ..output import talk
 from .contents import Backup, LogCopy
 from .log_copier import READ_BYTES
 from .nodes import Nodes
@@ -79,6 +81,47 @@ async def compare_registries(
         f"These ids are missing here or have another schema: {names}.",
         "Records with these ids cannot be decoded, or are decoded wrongly. Restore into a cluster without schemas.",
     )
+
+
+async def check_subjects(
+    nodes: Nodes, place: Place, registry: Restoring, topics: Sequence[Restoring], configs: Mapping[str, str]
+) -> OttlaError | None:
+    """Name the subjects that ``topics`` lack after the restore, which gives them ``configs``. Raises OttlaError.
+
+    Returns the error for the topics that refuse their producers without them, or None.
+    """
+    stored = _versions([record async for record in _stored_records(place, registry.logs)])
+    present = _versions([record async for record in _present_records(nodes)]) if has_registry(nodes) else stored
+    missing, refusing = _missing_subjects(stored, present, topics, configs)
+    if not missing:
+        return None
+    problem = f"these subjects are missing here, or lack schemas of the backup: {some_of(missing)}."
+    hint = "Register the schemas with: ottla schema add SUBJECT FILE"
+    if refusing:
+        return incomplete(f"{problem} Schema validation refuses the producers of {some_of(refusing)}.", hint)
+    talk(f"Warning: {problem} {hint}")
+    return None
+
+
+def _missing_subjects(
+    stored: Versions, present: Versions, topics: Sequence[Restoring], configs: Mapping[str, str]
+) -> tuple[list[str], list[str]]:
+    """Return the subjects that lack a schema under the topics' new names, and the topics that validate with them."""
+    registered = {(each.subject, each.id) for each in present.values() if not each.deleted}
+    versions = [each for each in stored.values() if not each.deleted]
+    missing, refusing = set(), set()
+    for topic in topics:
+        old, settings = topic.topic.name, {**topic.topic.configs, **configs}
+        for what in ("key", "value"):
+            strategy = settings.get(f"confluent.{what}.subject.name.strategy")
+            validates = settings.get(f"confluent.{what}.schema.validation", "").lower() == "true"
+            for each in versions:
+                fits = each.subject.startswith(f"{old}-") if strategy == BY_BOTH else each.subject == f"{old}-{what}"
+                if fits and (subject := topic.name + each.subject.removeprefix(old), each.id) not in registered:
+                    missing.add(subject)
+                    if validates and strategy != BY_RECORD:
+                        refusing.add(topic.name)
+    return sorted(missing), sorted(refusing)
 
 
 def _meaning(version: Version, versions: Versions, path: tuple[Version, ...] = ()) -> tuple[object, ...]:

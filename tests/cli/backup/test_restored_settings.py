@@ -93,6 +93,15 @@ def test_names_in_settings_get_the_prefix(client, backup) -> None:
     assert (group["errors.deadletterqueue.topic.name"], group["share.paused.topics"]) == ("dlq.b.jobs", "b.jobs")
 
 
+def test_changed_group_settings_are_named_and_other_topics_stay_paused(client, backup) -> None:
+    client.admin.set_queue("f.workers", attempts=7)
+    client.admin.pause_queue("old", "f.workers")
+    messages = backup("restore", "--topic jobs --as f.")
+    assert "share.delivery.count.limit from 7 to the default" in messages
+    group = {entry.name: entry.value for entry in client.admin.group_config("f.workers")}
+    assert group["share.paused.topics"] == "f.jobs,old"
+
+
 def test_a_second_attempt_applies_its_settings_and_warns_of_retention(client, backup, monkeypatch) -> None:
     async def interrupt(*_: object) -> None:
         raise InterruptedError
@@ -147,13 +156,25 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
             old.admin.set_quota({"produce": 1e6}, user=name)
         for group in ("later", "shared"):
             old.admin.set_queue(group, attempts=9)
+        old.admin.set_quota({"produce": 1e6}, client="app")
         backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
+
+        old.admin.remove_token(next(token.token_id for token in old.admin.list_tokens() if token.user == "ann"))
+        old.admin.revoke("ann")
+        old.admin.set_quota({"produce": None}, user="ann")
+        old.admin.set_quota({"produce": 5e6}, client="app")
+        old.admin.delete_topic("theirs")
+        before = old.admin.list_tokens(), old.admin.list_acls(), old.admin.list_quotas()
+        messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+        assert (old.admin.list_tokens(), old.admin.list_acls(), old.admin.list_quotas()) == before
+        assert "there already is a user ann. Skipped for this name: 1 token, " in messages
+        assert "existing users: client-id app." in messages
     with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as new:
         new.admin.create_topic("mine", partitions=1, config={"segment.bytes": 1 << 20})
         new.admin.add_user("ci", "a-long-password", is_super=True)
         new.admin.set_queue("shared", attempts=4)
-        with monkeypatch.context() as patch:  # ann exists when the last attempt begins, but has no token yet
-            patch.setattr("ottla.cli.backup.restored_settings.CreateAclsRequest", Mock(side_effect=InterruptedError))
+        with monkeypatch.context() as patch:  # the last attempt finds the ACLs of ann, but not the user
+            patch.setattr("ottla.cli.backup.restored_security.AlterUsersRequest", Mock(side_effect=InterruptedError))
             with pytest.raises(InterruptedError):
                 backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
         new.admin.alter_broker_config(None, {"log.segment.bytes": None})
@@ -166,7 +187,7 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
         assert f"Changed cluster settings: log.segment.bytes={1 << 24}." in messages
         assert [token.user for token in new.admin.list_tokens()] == ["ann"]
         assert {entry.principal for entry in new.admin.list_acls()} == {"User:ann"}
-        assert [quota.user for quota in new.admin.list_quotas()] == ["ann"]
+        assert [quota.user for quota in new.admin.list_quotas() if quota.user] == ["ann"]
         assert "there already is a user ci. Skipped for this name: 1 token, " in messages
         assert "user ann" not in messages
         assert (attempts(new, "later"), attempts(new, "shared")) == ("9", "4")

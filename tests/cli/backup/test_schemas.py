@@ -27,10 +27,18 @@ def test_schemas_keep_their_ids(tmp_path: Path, capfd: pytest.CaptureFixture[str
             for topic, value in (("first", prefix_of(1)), ("second", prefix_of(2)), ("plain", b"tea")):
                 client.admin.create_topic(topic, partitions=1)
                 producer.send(topic, value)
-        backup(old, "create", "--topic", "first|second|plain")
+            client.admin.create_topic("orders", partitions=1, config={"confluent.value.schema.validation": "true"})
+        backup(old, "create", "--topic", "first|second|plain|orders")
     with cluster() as new:
         assert "1 topic and all schemas" in backup(new, "restore", "--topic", "first", "--as", "a.")
         backup(new, "restore")  # the schemas are equal
+        messages = backup(new, "restore", "--topic", "orders", "--as", "a.", code=1)
+        assert "backup: a.orders-value. Schema validation refuses the producers of a.orders." in messages
+        unchecked = ("-c", "confluent.value.schema.validation=false")
+        assert "backup: b.orders-value." in backup(new, "restore", "--topic", "orders", "--as", "b.", *unchecked)
+        for number in range(3):
+            add(new, "c.orders-value", schema(doc=str(number)))
+        assert "subjects" not in backup(new, "restore", "--topic", "orders", "--as", "c.")
         assert ask(new, "GET", "/subjects/orders-value/versions") == [1, 2, 3]
         assert '"doc":"1"' in ask(new, "GET", "/schemas/ids/2")["schema"]
         assert add(new, "orders-value", schema(doc="new"))["id"] == 4

@@ -1,0 +1,156 @@
+"""Restores users, ACLs, tokens and quotas, without changing what the cluster's existing users may do."""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
+from ottla.client.client import Client
+from ottla.client.errors import error_for
+from ottla.log.environment.chance import new_id
+from ottla.protocol.group_fields import INTERNAL_TOPICS
+from ottla.protocol.records import ConfigsAltered
+from ottla.protocol.security import acls
+from ottla.protocol.security.logins import AddTokenRequest
+from ottla.protocol.security.quotas import AlterQuotasRequest, QuotaChange, QuotasAltered
+from ottla.protocol.security.users import AT_ONCE, AlterUsersRequest, ScramCredential, UserChange, UsersAltered
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.quotas import ANY as DEFAULT, Entity, Quotas
+from ottla.raft.metadata.security.state import AclEntry, Security, User
+
+from ..incomplete import some_of
+from ..output import counted, talk
+from .nodes import Nodes
+from .restored_settings import send_change
+
+T = TypeVar("T")
+
+
+async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, restored: Collection[str]) -> None:
+    """Add users, ACLs, tokens and quotas. ``restored`` has the names of the restored topics. Raises OttlaError.
+
+    A user of an interrupted attempt cannot be distinguished from one whose permissions were revoked after the backup.
+    So no existing user gets anything, and ACLs and quotas are added before their users.
+    """
+    _, present = await nodes.read_metadata()
+    security, chance, now_ms = image.security, client.cluster.chance, client.cluster.clock.now_ms()
+    _name_existing_users(image, present, now_ms)
+    others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
+    for entries in _pieces(_acls_to_add(security, present.security, others)):
+        created = tuple(acls.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
+        await send_change(client, acls.CreateAclsRequest(created, new_id(chance)), ConfigsAltered)
+    for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users)):
+        changes = tuple(QuotaChange(entity, dict(image.quotas[entity])) for entity in entities)
+        for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
+            raise error_for(problem.error, problem.message)
+    new = security.users.keys() - present.security.users.keys()
+    for names in _pieces(sorted(new)):
+        request = AlterUsersRequest(tuple(_user(name, security.users[name]) for name in names), new_id(chance))
+        for failure in (await send_change(client, request, UsersAltered)).failed:
+            raise error_for(failure.error, failure.message)
+    for digest, token in sorted(security.tokens.items()):
+        if token.user in new and token.expires_at_ms > now_ms:
+            added = AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(chance))
+            await send_change(client, added, ConfigsAltered)
+    principals = {entry.principal for entry in present.security.acls - security.acls}
+    if names := sorted(name for name in new if f"User:{name}" in principals):
+        talk(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(names)}.")
+
+
+def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: int) -> None:
+    """Name the existing users that differ from the backup, and count what the backup has and they lack."""
+    security = image.security
+    tokens = [token for digest, token in security.tokens.items() if digest not in present.security.tokens]
+    entries = security.acls - present.security.acls
+    quotas = [entity for entity, limits in image.quotas.items() if present.quotas.get(entity) != limits]
+    for name, user in sorted(present.security.users.items()):
+        counts = {
+            "token": sum(token.user == name and token.expires_at_ms > now_ms for token in tokens),
+            "ACL": sum(entry.principal == f"User:{name}" for entry in entries),
+            "quota": sum(("user", name) in entity for entity in quotas),
+        }
+        skipped = ", ".join(counted(count, noun) for noun, count in counts.items() if count)
+        stored = security.users.get(name, user)
+        if skipped or (user.is_super, user.credentials) != (stored.is_super, stored.credentials):
+            more = f" Skipped for this name: {skipped}." if skipped else ""
+            talk(f"Not restored, and left as it is: there already is a user {name}.{more}")
+
+
+def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -> list[AclEntry]:
+    """Return the entries to add, and name the withheld ones. ``topics`` exist and were not restored.
+
+    Denials come first, so that an interrupted restore allows no more than a complete one.
+    """
+    missing = stored.acls - present.acls
+    principals = {f"User:{name}" for name in present.users}
+    skipped = {entry for entry in missing if entry.principal in principals}
+    shared = {
+        entry
+        for entry in missing
+        if _is_shared(entry)
+        if present.users or (entry.resource_type == "topic" and any(_covers(entry, name) for name in topics))
+    }
+    wanted = missing - skipped - shared
+    denials = [entry for entry in shared if entry.permission == "deny"]  # those in `skipped` limit no entry in `wanted`
+    limited = {entry for entry in wanted if any(_limits(denial, entry) for denial in denials)}
+    for entries, why in (
+        (shared, "they would apply to existing users or topics"),
+        (limited, "a denial that limits them is not restored"),
+    ):
+        if entries:
+            talk("\n  ".join((f"These ACLs are not restored, because {why}:", *map(_shown, sorted(entries)))))
+    return sorted(wanted - limited, key=lambda entry: (entry.permission != "deny", entry))
+
+
+def _is_shared(entry: AclEntry) -> bool:
+    return entry.principal == EVERYBODY or entry.principal.startswith(ROLE)
+
+
+def _covers(entry: AclEntry, name: str) -> bool:
+    return name.startswith(entry.name) if entry.pattern_type == "prefixed" else entry.name in (ANY, name)
+
+
+def _limits(denial: AclEntry, entry: AclEntry) -> bool:
+    """Return whether a denial for everybody or a role may refuse a request that ``entry`` allows."""
+    implied = {"describe": ("read", "write", "delete", "alter"), "describe-configs": ("alter-configs",)}
+    operations = ("all", denial.operation, *implied.get(denial.operation, ()))
+    return (
+        entry.permission == "allow"
+        and entry.resource_type == denial.resource_type
+        and (denial.operation == "all" or entry.operation in operations)
+        and (denial.host == entry.host or ANY in (denial.host, entry.host))
+        and (_covers(denial, entry.name) or _covers(entry, denial.name))
+    )
+
+
+def _shown(entry: AclEntry) -> str:
+    resource = f"{entry.resource_type}:{entry.name}{'*' if entry.pattern_type == 'prefixed' else ''}"
+    host = "" if entry.host == ANY else f" from {entry.host}"
+    return f"{entry.permission} {entry.principal} {entry.operation} {resource}{host}"
+
+
+def _quotas_to_add(stored: Quotas, present: Quotas, users: Collection[str]) -> list[Entity]:
+    """Return the entities whose quotas are added, and name the others, except those of the existing ``users``."""
+    added, kept = [], []
+    for entity, limits in sorted(stored.items()):
+        user = dict(entity).get("user")
+        if user in users or present.get(entity) == limits:
+            continue
+        if entity in present or (users and user == DEFAULT):
+            kept.append(" with ".join(f"{kind} {name or '*'}" for kind, name in entity))
+        else:
+            added.append(entity)
+    if kept:
+        talk(f"These quotas are not restored, because they exist or would apply to existing users: {some_of(kept)}.")
+    return added
+
+
+def _user(name: str, user: User) -> UserChange:
+    credentials = tuple(ScramCredential(**msgspec.structs.asdict(each)) for each in user.credentials)
+    return UserChange(name, False, user.is_super, credentials)
+
+
+def _pieces(whole: Sequence[T]) -> Iterator[Sequence[T]]:
+    for first in range(0, len(whole), AT_ONCE):
+        yield whole[first : first + AT_ONCE]
