@@ -128,6 +128,10 @@ class ColumnLease(Lease):
         return sum(len(columns.offsets) for columns in self._columns.values())
 
 
+_Current = tuple[ConsumerRecord[Any, Any] | None, Lease | None, int]
+"""What the handler works on: a single record, or a lease and the index in it."""
+
+
 class InHand:
     """The unfinished records of one consumer: either a single ``record`` or a lease.
 
@@ -143,7 +147,8 @@ class InHand:
         self._watched: object = None
         self._watched_s = 0.0
         self._moved: asyncio.Event | None = None  # set while ``free_of`` waits
-        self._marked: tuple[ConsumerRecord[Any, Any] | None, Lease | None, int] | None = None
+        self._marked: _Current | None = None
+        self._lost: _Current | None = None
         self._given_back = 0
 
     @property
@@ -153,13 +158,29 @@ class InHand:
 
     def mark(self) -> None:
         """Remember what the handler works on, for ``is_at_mark``."""
-        self._marked = self.record, self._lease, self._lease.index if self._lease else 0
+        self._marked = self._current()
 
     def is_at_mark(self) -> bool:
         """Return whether the handler has received nothing else since ``mark``."""
-        if self._marked is None:
+        return self._is_current(self._marked)
+
+    def lose(self, keys: Collection[TopicPartition]) -> None:
+        """Ignore the unfinished records of these partitions, which the consumer no longer owns."""
+        if not (self._lease is not None and self._lease.filling) and any(map(self._is_handling, keys)):
+            self._lost = self._current()
+        self.forget(keys)
+
+    def has_lost_records(self) -> bool:
+        """Return whether the handler works on records of a partition that the consumer has lost since."""
+        return self._is_current(self._lost)
+
+    def _current(self) -> _Current:
+        return self.record, self._lease, self._lease.index if self._lease else 0
+
+    def _is_current(self, noted: _Current | None) -> bool:
+        if noted is None:
             return False
-        record, lease, index = self._marked
+        record, lease, index = noted
         return record is self.record and lease is self._lease and (lease is None or lease.index == index)
 
     def give_back(self, count: int) -> None:
@@ -173,7 +194,7 @@ class InHand:
 
     def finish(self) -> None:
         """Note that the handler has finished all its records."""
-        self.record = self._lease = self._marked = None
+        self.record = self._lease = self._marked = self._lost = None
         if self._forgotten:
             self._forgotten.clear()
         self.moved()

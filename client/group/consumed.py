@@ -77,6 +77,8 @@ class Consumed:
     def put_back(self) -> None:
         """Hand out everything again, because the transaction was aborted."""
         parts = self._parts
+        if parts.hand.has_lost_records():
+            parts.hand.mark()
         for key, partition in parts.fetcher.partitions.items():
             offset = partition.restart_at
             if offset is not None and self._position(partition) != offset:

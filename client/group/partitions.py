@@ -153,6 +153,8 @@ class GroupPartitions:
                 stored = self.commits.stored.get(key)
                 partition.restart_at = partition.restart_at if stored is None else Offset(stored)
         self.consumed = Consumed(self, self._coordinator, fail)
+        if self.hand.has_lost_records():  # their offsets cannot be committed, so the new owner reads them again
+            fail(CommitFailed("the group has given partitions to others before the transaction began."))
         return self.consumed
 
     # --- calls of the membership -------------------------------------------------------------------------------------
@@ -196,14 +198,14 @@ class GroupPartitions:
         """Release these partitions, after the handler has finished their records."""
         await self._finish(keys)
         await self.tell(self._options.on_revoked, keys)  # may commit, so unfinished records still count
-        self.hand.forget(keys)
+        self.hand.lose(keys)
         self._let_go(keys)
 
     async def give_up(self) -> None:
         """Release all partitions after the handler has finished its records. No callback is called."""
         keys = frozenset(self.fetcher.partitions)
         await self._finish(keys)
-        self.hand.forget(keys)
+        self.hand.lose(keys)
         self._let_go(keys)
 
     async def _finish(self, keys: Keys) -> None:
@@ -225,7 +227,7 @@ class GroupPartitions:
         if self.consumed is not None and keys:
             self.consumed.fail(CommitFailed("the group has given partitions to others before the transaction ended."))
         self.hand.take_back(keys)
-        self.hand.forget(keys)
+        self.hand.lose(keys)
         self._let_go(keys)
         await self.tell(self._options.on_lost, keys)
 

@@ -206,6 +206,37 @@ async def test_after_an_unknown_commit_the_consumer_ends(client: ottla.Client, a
     assert await copied(client, "know", 4) == [0, 1, 2, 3]
 
 
+@pytest.mark.parametrize("way", ["records", "batches", "columns", "column_batches"])
+@pytest.mark.parametrize("how", ["lose", "revoke"])
+@limited
+async def test_records_of_a_partition_that_was_lost_before_the_block_abort_it(
+    client: ottla.Client, way: str, how: str
+) -> None:
+    name = f"gone-{way}-{how}"
+    await fill(client, name, 1)
+
+    async def copy(consumer: ottla.GroupConsumer[bytes, bytes]) -> None:
+        async with client.transaction(name, consumer=consumer) as tx:
+            await tx.send(f"{name}-copy", b"0")
+
+    async with client.consumer(name, group=name, auto_commit=False, max_poll_interval_s=0.5) as consumer:
+        items = consumer if way == "records" else getattr(consumer, way)()
+        await anext(items)
+        keys = frozenset(consumer.assignment)
+        await getattr(consumer._parts, how)(keys)  # a revocation goes on without a handler that is too slow
+        await consumer._parts.assign(keys)
+        with pytest.raises(ottla.TransactionAborted, match="before the transaction began") as aborted:
+            await copy(consumer)
+        assert aborted.value.retriable
+        with pytest.raises(ottla.OttlaError) as repeated:
+            await copy(consumer)
+        assert repeated.value.code == "OTTLA-READ-AGAIN"
+        await anext(items)
+        await copy(consumer)
+        assert (await consumer.committed())[name, 0] == 1
+    assert await copied(client, f"{name}-copy", 1) == [0]
+
+
 @limited
 async def test_old_records_are_not_sent_in_another_transaction(client: ottla.Client) -> None:
     await fill(client, "retried", 1)
