@@ -74,7 +74,15 @@ class Target:
         return name
 
     def until_known(self, topic: str) -> None:
-        """Wait until every broker knows a new topic."""
+        """Wait until each living broker knows a topic. The response to its creation does not wait for all of them.
+
+        librdkafka asks any broker, and not only its bootstrap server.
+        """
+        schema = request_class(ApiKey.METADATA, 4)
+        request = schema(topics=(inner(schema, "topics")(name=topic),), allow_auto_topic_creation=False)
+        for server in self.servers.split(","):
+            while not _knows(server, request):
+                time.sleep(0.05)
 
     def leader(self, topic: str) -> int:
         """Return the leader of the topic's first partition."""
@@ -157,17 +165,6 @@ class KafkaTarget(Target):
         self.cluster = cluster
         self.servers = cluster.kafka_servers
         self._admin = AdminClient({"bootstrap.servers": self.servers, "log_level": 0})
-
-    def until_known(self, topic: str) -> None:
-        """Wait until each living broker knows a topic. Kafka answers as soon as its controller has it.
-
-        librdkafka asks any broker, and not only its bootstrap server.
-        """
-        schema = request_class(ApiKey.METADATA, 4)
-        request = schema(topics=(inner(schema, "topics")(name=topic),), allow_auto_topic_creation=False)
-        for server in self.servers.split(","):
-            while not _knows(server, request):
-                time.sleep(0.05)
 
     def leader(self, topic: str) -> int:
         self.until_known(topic)  # a broker that was just started may not know it yet
