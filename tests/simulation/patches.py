@@ -57,7 +57,7 @@ def simulated_world(loop: SimulatedLoop, seed: int, skew_s: Callable[[str], floa
         stack.enter_context(mock.patch.object(entities, "_loaded", set()))  # a thread loads each at its first use
         stack.enter_context(mock.patch.object(connection, "PROGRAM", "simulated"))  # otherwise its name is in the trace
         # This thread of a streams worker would read the virtual clock at real times, and connect from outside the loop.
-        stack.enter_context(mock.patch.object(heartbeats._Pulse, "start", lambda pulse: None))
+        stack.enter_context(mock.patch.object(heartbeats._Pulse, "start", return_value=None))
         stack.enter_context(_logs_into(loop))
         random.seed(seed)
         try:
