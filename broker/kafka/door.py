@@ -354,24 +354,24 @@ class KafkaDoor:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
             if header.key is _FETCH:
-                return await fetch(self._served.view, caller, header, frame, self._run_aside, self._polls)
+                return await fetch(self._served.view, caller, header, frame, self._offload, self._polls)
             acting.set(caller)
             if header.key is ApiKey.METADATA:
-                body = await self._metadata.answer(caller, header.version, frame, header.body_at, self._run_aside)
+                body = await self._metadata.answer(caller, header.version, frame, header.body_at, self._offload)
                 return (response_header(header.key, header.version, header.correlation_id), body)
             if header.key is ApiKey.API_VERSIONS:
                 return answer_api_versions(self._served.view, caller, header, frame)
-            request = caller.subject = await read_body(header, frame, self._run_aside)
-            return await answer_cold(self._served.view, caller, header, request, self._run_aside)
+            request = caller.subject = await read_body(header, frame, self._offload)
+            return await answer_cold(self._served.view, caller, header, request, self._offload)
         except TooLarge as why:
-            return await answer_too_large(caller, header, frame, why, self._run_aside)
+            return await answer_too_large(caller, header, frame, why, self._offload)
 
     def _check(self, caller: Caller, key: ApiKey) -> None:
         """Raise Hangup if the login does not allow this request."""
         if (self.must_log_in or self._is_trial or caller.sasl is not None) and self._logins is not None:
             self._logins.check(caller, key)
 
-    async def _run_aside(self, call: Callable[[], T]) -> T:
+    async def _offload(self, call: Callable[[], T]) -> T:
         """Run ``call`` in the listener's own thread.
 
         Large requests block neither the event loop nor disk work there.
