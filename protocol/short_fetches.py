@@ -59,7 +59,7 @@ def decode_question(message: Buffer) -> Iterable[Position]:
         positions: Iterable[Position] = ((number, offset),)
     elif size >= _HEAD.size and (size - _HEAD.size) % _POSITION.size == 0:
         (head,) = _HEAD.unpack_from(message)
-        positions = _POSITION.iter_unpack(memoryview(message)[_HEAD.size :])
+        positions = list(_POSITION.iter_unpack(memoryview(message)[_HEAD.size :]))
     else:
         raise BadFrame(f"a short question cannot have {size} bytes")
     if head != _QUESTION:

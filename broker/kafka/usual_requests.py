@@ -129,7 +129,7 @@ def answer_usual_fetch(
         if topic is None or not caller.may("read", "topic", topic.name):
             return None
     committed = isolation == READ_COMMITTED
-    wanted = _FETCH_PARTITION.iter_unpack(frame[start:end])
+    wanted = list(_FETCH_PARTITION.iter_unpack(frame[start:end]))
     found = view.api.read_usual(topic_id, wanted, min(max_bytes, bytes_max), min_bytes, committed)
     if found is None:
         return None

@@ -96,7 +96,9 @@ class TxnIndex:
         entries = self._encoded()
         if entries:
             start = bisect_left(range(len(self)), offset, key=self._last_offset)
-            yield from map(_named, ENTRY.iter_unpack(memoryview(entries)[start * ENTRY.size :]))
+            # Not iter_unpack: CPython crashes if it collects an unfinished one over a memoryview in a reference cycle.
+            for position in range(start * ENTRY.size, len(entries), ENTRY.size):
+                yield _named(ENTRY.unpack_from(entries, position))
 
     def truncate_to(self, offset: Offset) -> None:
         """Remove the transactions that ended at ``offset`` or later. The file is cut by the next ``flush``."""

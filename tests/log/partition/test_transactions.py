@@ -2,7 +2,9 @@
 
 First one by one, then in random histories with restarts, kills, power cuts and truncations."""
 
+import gc
 import random
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +14,7 @@ from ottla.log.config import LogConfig
 from ottla.log.errors import CoordinatorFenced, InvalidProducerEpoch, InvalidTransactionState, OutOfOrderSequence
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.segment.txn_index import AbortedTransaction, TxnIndex
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.upkeep import drive, inline, manager_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
@@ -254,3 +257,18 @@ def test_a_segment_keeps_its_aborted_transactions_if_a_kill_interrupts_its_delet
         log.set_aside_first(1)
     log = open_log(storage.kill(), recovery_point=synced, segment_bytes=200)
     assert log.log_start_offset > 0 or len(log.aborted_transactions(Offset(0), synced)) == 1
+
+
+def test_an_unfinished_search_for_aborted_transactions_can_be_collected_in_a_reference_cycle():
+    """CPython crashes if the search still exports a memoryview, as in the frame of a stored exception."""
+    index = TxnIndex(CrashingStorage(seed=0), Path("/0.txnindex"), Offset(0), exists=False)
+    aborted = [AbortedTransaction(1, first, first + 1, first + 2) for first in (0, 2, 4)]
+    for transaction in aborted:
+        index.append(transaction)
+    search = index.ended_from(Offset(2))
+    assert next(search) == aborted[1]
+    index.append(AbortedTransaction(1, 6, 7, 8))  # raises BufferError while the entries are exported
+    cycle = [search]
+    cycle.append(cycle)
+    del search, cycle
+    gc.collect()
