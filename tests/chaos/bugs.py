@@ -6,7 +6,6 @@ fails that passes without the bug. Bugs that no seed catches show the gaps of th
 
 import argparse
 import json
-import multiprocessing
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -14,6 +13,7 @@ from statistics import median
 from typing import NamedTuple, TypeVar
 
 from tests.simulation.planted import BUGS
+from tests.simulation.processes import process_pool
 from tests.simulation.world import ignore_logs
 
 from .bug_table import list_of
@@ -190,8 +190,8 @@ def _over(work: Callable[[T], R], over: list[T], jobs: int) -> Iterator[R]:
     if jobs == 1:
         yield from map(work, over)
         return
-    with multiprocessing.get_context("forkserver").Pool(jobs, ignore_logs, maxtasksperchild=1) as pool:
-        yield from pool.imap(work, over)
+    with process_pool(jobs, ignore_logs, tasks_each=1) as pool:
+        yield from pool.map(work, over)
 
 
 def _tell(catches: list[Catch]) -> None:

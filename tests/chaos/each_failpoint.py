@@ -6,12 +6,12 @@ of each kind counts the places that it passes.
 """
 
 import argparse
-import multiprocessing
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
 
+from tests.simulation.processes import process_pool
 from tests.simulation.world import ignore_logs
 
 from .failpoints import names
@@ -89,9 +89,9 @@ def die_everywhere(arguments: argparse.Namespace) -> int:
 
 
 def _deaths(places: list[str], jobs: int) -> Iterable[Death]:
-    with multiprocessing.get_context("forkserver").Pool(jobs, ignore_logs) as pool:
+    with process_pool(jobs, ignore_logs) as pool:
         surveys = dict(zip(KINDS, pool.map(survey, KINDS), strict=True))
-        yield from pool.imap(_die, [(place, kinds_for(place, surveys)) for place in places])
+        yield from pool.map(_die, [(place, kinds_for(place, surveys)) for place in places])
 
 
 def _die(work: tuple[str, dict[str, int]]) -> Death:

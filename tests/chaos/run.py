@@ -1,14 +1,15 @@
 """Runs many seeds, records them, and counts the results."""
 
-import multiprocessing
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from concurrent.futures import as_completed
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from tests.simulation.processes import process_pool
 from tests.simulation.world import ignore_logs
 
 from .checkers.verdict import write_verdict
@@ -103,8 +104,8 @@ def run_many(seeds: Iterable[int], config: Config, out: Path, *, jobs: int, keep
     if jobs == 1:
         yield from map(_run, work)
         return
-    with multiprocessing.get_context("forkserver").Pool(jobs, ignore_logs, maxtasksperchild=1) as pool:
-        yield from pool.imap_unordered(_run, work)
+    with process_pool(jobs, ignore_logs, tasks_each=1) as pool:
+        yield from (done.result() for done in as_completed([pool.submit(_run, each) for each in work]))
 
 
 def _run(work: tuple[int, Config, Path, bool, bool]) -> Told:

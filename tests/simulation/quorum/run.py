@@ -9,7 +9,6 @@ something, each mechanism worked, and each answer was given. In 200 seeds or mor
 import argparse
 import contextlib
 import gc
-import multiprocessing
 import statistics
 import time
 from collections import Counter
@@ -17,6 +16,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+
+from tests.simulation.processes import process_pool
 
 from .planted import BUGS
 from .story import Verdict, run_seed
@@ -145,8 +146,8 @@ def run_many(
     if jobs == 1:
         yield from map(work, seeds)
         return
-    with multiprocessing.get_context("spawn").Pool(jobs, _freeze) as pool:
-        yield from pool.imap(work, seeds)
+    with process_pool(jobs, _freeze, method="spawn") as pool:
+        yield from pool.map(work, seeds)
 
 
 def _freeze() -> None:
