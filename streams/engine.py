@@ -13,8 +13,9 @@ from .app import App
 from .outputs import Outputs
 from .pace import Pace
 from .rows import Batch, Place
+from .steps.counts import Counts
 from .steps.failures import Failures
-from .steps.step import Counts, TaskParts
+from .steps.step import TaskParts
 from .task import Task
 
 log = logging.getLogger("ottla.streams")
@@ -125,7 +126,7 @@ class Engine:
 
     def _begin(self, place: Place) -> Task:
         app = self._app
-        failures = Failures(self._outputs, app.dead_letters)
+        failures = Failures(self._outputs, app.dead_letters, self.counts)
         parts = TaskParts(self._outputs, failures, app.on_error, partial(self._moved, place), self.counts)
         parts.is_test, parts.now_ms, parts.old_records = self._is_test, wall_clock_ms, app.old_records
         return Task(app.graph, place[0], parts)

@@ -32,6 +32,10 @@ class StepFailed(OttlaError):
         self.step, self.topic, self.partition, self.offset = step, record.topic, record.partition, record.offset
 
 
+class MissingKey(TypeError):
+    """A record without a key has reached a step with a store. With on_error="stop" it is dropped and counted."""
+
+
 class SharedValueChanged(OttlaError):
     """In a test, a branch of a stream has changed values in place that other branches get, too."""
 

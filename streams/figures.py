@@ -6,7 +6,7 @@ from typing import Protocol
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from .steps.step import Counts
+from .steps.counts import Counts
 
 
 class Measured(Protocol):
@@ -33,11 +33,16 @@ class Figures:
         records = CounterMetricFamily("ottla_streams_records", "Records that a step has got", labels=labels)
         errors = CounterMetricFamily("ottla_streams_errors", "Records that a step could not handle", labels=labels)
         seconds = CounterMetricFamily("ottla_streams_seconds", "Time spent in a step's function", labels=labels)
+        dropped = CounterMetricFamily(
+            "ottla_streams_dropped", "Records that a step has dropped", labels=[*labels, "reason"]
+        )
         for step, counts in self._measured.counts.items():
+            for reason, count in counts.dropped.items():
+                dropped.add_metric([self._app, step, reason], count)
             records.add_metric([self._app, step], counts.records)
             errors.add_metric([self._app, step], counts.errors)
             seconds.add_metric([self._app, step], counts.seconds)
-        yield from (records, errors, seconds)
+        yield from (records, errors, seconds, dropped)
         lag = GaugeMetricFamily("ottla_streams_lag", "Records that this worker has still to read", labels=["app"])
         lag.add_metric([self._app], self._lag())
         yield lag

@@ -5,7 +5,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
 
-from ..errors import OnError
+from ..errors import MissingKey, OnError
 from ..rows import Rows, made_rows
 from ..state.store import StoreSpec
 from ..steps.operations import FLAT_MAP, MAP
@@ -43,7 +43,7 @@ class TableStep(PlainStep):
     def _update(self, row: tuple[Any, Any, int]) -> Change:
         key, value, time_ms = row
         if key is None:
-            raise TypeError("a record without a key has no place in a table")
+            raise MissingKey("a record without a key has no place in a table")
         before = self._view.get(key, time_ms)
         self._view.put(key, value, time_ms)
         if value is None and self._history_ms:

@@ -12,7 +12,7 @@ import msgspec
 from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
-from ..errors import OnError
+from ..errors import MissingKey, OnError
 from ..event_time import IDLE
 from ..rows import Record, Rows, made_rows
 from ..state.store import Store, StoreSpec
@@ -134,7 +134,7 @@ class StreamJoinStep(PlainStep):
         """Return the results of a record with all partners that are here."""
         key, value, time_ms = record[:3]
         if key is None:
-            raise TypeError("a record without a key has no partner")
+            raise MissingKey("a record without a key has no partner")
         spec, own, other = self._spec, self._buffers[self._side], self._buffers[1 - self._side]
         near = other.near(time_ms, key, spec.within_ms)
         found = [

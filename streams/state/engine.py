@@ -16,8 +16,9 @@ from ..app import App
 from ..joins.everywhere import WholeTable
 from ..outputs import Outputs
 from ..rows import Batch, Place, Rows
+from ..steps.counts import Counts
 from ..steps.failures import Failures
-from ..steps.step import Counts, TaskParts
+from ..steps.step import TaskParts
 from .changelog import Changelogs
 from .inbox import Inbox
 from .storage import Storages, in_memory
@@ -195,7 +196,7 @@ class StateEngine:
         app = self._app
         return TaskParts(
             self._current,
-            Failures(self._current, app.dead_letters),
+            Failures(self._current, app.dead_letters, self.counts),
             app.on_error,
             self._news.set,
             self.counts,

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ..errors import OnError
+from ..errors import MissingKey, OnError
 from ..rows import Rows
 from ..steps.operations import MAP, PROCESS, Function
 from ..steps.plain import PlainStep
@@ -28,7 +28,7 @@ class FoldStep(PlainStep):
         def update(row: tuple[Any, Any]) -> Any:
             key, value = row
             if key is None:
-                raise TypeError("a record without a key has no place in a store")
+                raise MissingKey("a record without a key has no place in a store")
             state = store[key] = add(store.get(key), value)
             return result_of(state)
 

@@ -4,9 +4,10 @@ import traceback
 
 from ottla.client.serializers import codec_for
 
-from ..errors import ACTIONS, OnError, StepFailed
+from ..errors import ACTIONS, MissingKey, OnError, StepFailed
 from ..outputs import Outputs
 from ..rows import Headers, Origin, made_rows
+from .counts import Counts
 
 TRACE_CHARS_MAX = 10_000
 
@@ -14,9 +15,10 @@ TRACE_CHARS_MAX = 10_000
 class Failures:
     """Decides about the failed records of one task. After ``stopped`` is set, the task handles nothing more."""
 
-    def __init__(self, outputs: Outputs, dead_letters: str) -> None:
+    def __init__(self, outputs: Outputs, dead_letters: str, counts: dict[str, Counts] | None = None) -> None:
         self._outputs = outputs
         self._dead_letters = dead_letters
+        self._counts = {} if counts is None else counts
         self.stopped: StepFailed | None = None
 
     def handle(self, step: str, record: Origin, error: Exception, on_error: OnError, attempts: int = 1) -> None:
@@ -30,7 +32,11 @@ class Failures:
                 action = "stop"
             if action not in ACTIONS:
                 error, action = TypeError(f"on_error returned {action!r:.100}, not one of {', '.join(ACTIONS)}"), "stop"
-        if action == "dead_letter":
+        if isinstance(error, MissingKey) and (on_error == "stop" or action == "skip"):
+            self._counts.setdefault(step, Counts()).drop(step, "no_key", 1, record)
+        elif action == "skip":
+            self._counts.setdefault(step, Counts()).drop(step, "skipped", 1, record, f"{type(error).__name__}: {error}")
+        elif action == "dead_letter":
             trace = "".join(traceback.format_exception(error))[-TRACE_CHARS_MAX:]
             self.bury(step, record, type(error).__qualname__, str(error), attempts, trace)
         elif action == "stop" and self.stopped is None:

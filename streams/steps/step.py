@@ -8,23 +8,14 @@ from typing import TYPE_CHECKING, Any
 from ..errors import OnError, SharedValueChanged
 from ..event_time import IDLE, NEVER
 from ..outputs import Outputs
-from ..rows import Rows
+from ..rows import Origin, Rows
+from .counts import Counts
 from .failures import Failures
 from .old_records import OldRecords
 
 if TYPE_CHECKING:
     from ..joins.everywhere import WholeTable
     from ..state.store import Store, StoreSpec
-
-
-@dataclass(slots=True)
-class Counts:
-    """The counts of a step in this worker."""
-
-    records: int = 0
-    errors: int = 0
-    seconds: float = 0.0
-    is_slow: bool = False
 
 
 @dataclass(slots=True)
@@ -85,6 +76,10 @@ class Step(ABC):
     @abstractmethod
     def feed(self, rows: Rows) -> None:
         """Handle rows, which are never empty."""
+
+    def dropped(self, reason: str, count: int = 1, record: Origin | None = None, detail: str = "") -> None:
+        """Count and log records that the step drops, for one of ``counts.REASONS``. ``record`` is one of them."""
+        self._counts.drop(self.name, reason, count, record, detail)
 
     def pass_on(self, rows: Rows) -> None:
         """Give rows to the next steps."""

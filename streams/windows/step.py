@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from ..errors import OnError
+from ..errors import MissingKey, OnError
 from ..event_time import IDLE
 from ..rows import Rows
 from ..state.folds import Fold
@@ -66,7 +66,7 @@ class WindowStep(PlainStep):
     def _update(self, row: tuple[int, Any, Any, int]) -> None:
         time_ms, key, value, place = row
         if key is None:
-            raise TypeError("a record without a key has no place in a window")
+            raise MissingKey("a record without a key has no place in a window")
         if not self._add(time_ms, key, value):
             self._late.append(place)
 
