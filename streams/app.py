@@ -17,7 +17,7 @@ from .graph import Graph
 from .joins.everywhere import WholeSpec
 from .joins.table import Table, keep_table, whole_table
 from .names import check_name
-from .queries.asking import Queries
+from .queries.asking import Moment, Queries
 from .resources import Resource
 from .schedules import Schedule
 from .steps.old_records import OldRecords
@@ -218,11 +218,13 @@ class App(Queries):
             )
         await Worker(self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names)).run()
 
-    def test(self, *, partitions: int = 1, seed: int = 0) -> "World":
-        """Create a world in which the application runs without a cluster, on virtual time. See ``testing``."""
+    def test(
+        self, *, partitions: int = 1, seed: int = 0, workers: int = 1, batch: int = 100, start: Moment | None = None
+    ) -> "World":
+        """Create a world in which the application runs without a cluster, on virtual time. See ``testing.World``."""
         from .testing import World
 
-        return World(self, partitions=partitions, seed=seed)
+        return World(self, partitions=partitions, seed=seed, workers=workers, batch=batch, start=start)
 
     def __str__(self) -> str:
         return f"{self.name}\n{self.graph}"

@@ -11,55 +11,70 @@ Asynchronous functions run, too. Where they sleep, virtual time passes at once; 
 
 import asyncio
 import random
-from contextlib import AsyncExitStack
+from collections import Counter
+from collections.abc import Coroutine, Sequence
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
-from ottla.client import ConfigError, OttlaError
+from ottla.client import ConfigError
 from ottla.client.durations import Duration, seconds_of
-from ottla.client.serializers import codec_for
 
 from .app import App
-from .engine import Engine
-from .rows import Headers, Origin
-from .schedules import run_together
-from .simulation.memory import MemoryInputs, MemoryLedger, MemoryOutputs, Topics
+from .queries.asking import Moment, moment_ms
+from .rows import Headers, Origin, Record
+from .simulation.group import Group
+from .simulation.memory import Topics, decoded_after_commits
 from .simulation.virtual_time import VirtualLoop
-from .state.engine import StateEngine
-from .state.storage import Storages, in_memory
+from .state.storage import Storages
+from .state.timers import WaitingTimer
 from .steps.send import encode
+from .topic_codecs import codec_of_topic, without_schema
+from .windows.ports import Result
+
+T = TypeVar("T")
 
 BEGAN_MS = 1_767_225_600_000
-"""The time of a world's start: 1 January 2026."""
-TICK_S, TURNS = 0.01, 5
-"""How much time passes between two looks at a busy worker, and turns of the event loop in which none passes."""
-CRASH_STEPS_MAX = 20
-"""Most turns of the event loop between a call of ``crash`` and the crash."""
+"""The default time of a world's start: 1 January 2026."""
+LATENCY_S = 0.15
+"""The longest time of a read or a commit if there are several workers."""
 
 
 class World:
     """An application with its topics. Use it as a context manager. ``seed`` decides in which order things happen.
 
-    If a step fails, the next call raises StepFailed. ``storages`` returns the places for the stores of the tasks.
+    Each topic has ``partitions`` partitions, and ``workers`` share the tasks. One read returns up to ``batch`` records.
+    The clock begins at ``start``. ``storages`` returns the places for the stores of the tasks. If a step fails, the
+    next call raises StepFailed.
     """
 
-    def __init__(self, app: App, *, partitions: int = 1, seed: int = 0, storages: Storages = in_memory) -> None:
-        if type(partitions) is not int or not 1 <= partitions <= 1000:
-            raise ConfigError(f"partitions is {partitions!r:.100}.", hint="Give a number from 1 to 1000.")
+    def __init__(
+        self,
+        app: App,
+        *,
+        partitions: int = 1,
+        seed: int = 0,
+        workers: int = 1,
+        batch: int = 100,
+        start: Moment | None = None,
+        storages: Storages = decoded_after_commits,
+    ) -> None:
+        _check_count("partitions", partitions, 1000)
+        _check_count("workers", workers, 100)
+        _check_count("batch", batch, 1_000_000)
+        self._began_ms = BEGAN_MS if start is None else moment_ms(start, BEGAN_MS)
         self._app = app
-        self._storages = storages
         self._loop = VirtualLoop()
-        self._chance = random.Random(seed)
-        self._topics = Topics(partitions, self._chance, lambda: self.now_ms)
+        latency_s = LATENCY_S if workers > 1 else 0.0
+        self._topics = Topics(partitions, random.Random(seed), lambda: self.now_ms, batch, latency_s)
+        self._group = Group(self._topics, workers, storages)
         self._read: dict[str, int] = {}
-        self._resources: AsyncExitStack | None = None
-        self._inputs: MemoryInputs | None = None
-        self._outputs = MemoryOutputs(self._topics)
-        self._engine: Engine | StateEngine | None = None
-        self._running: asyncio.Task[None] | None = None
 
     def __enter__(self) -> Self:
-        self._loop.run_until_complete(self._start())
+        try:
+            self._loop.run_until_complete(self._start())
+        except BaseException:
+            self.__exit__(None, None, None)
+            raise
         return self
 
     def __exit__(
@@ -74,101 +89,119 @@ class World:
     # --- what a test does --------------------------------------------------------------------------------------------
 
     def send(
-        self, topic: str, value: Any, key: Any = None, *, headers: Headers = (), timestamp_ms: int | None = None
+        self,
+        topic: str,
+        value: Any,
+        key: Any = None,
+        *,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        partition: int | None = None,
     ) -> None:
         """Write a record to a topic. The types of key and value choose their codecs. The default time is now."""
         time_ms = self.now_ms if timestamp_ms is None else timestamp_ms
-        self._topics.append(topic, encode(key), encode(value), headers, time_ms)
-
-    def read(self, topic: str) -> list[tuple[Any, Any]]:
-        """Return the keys and values that were written to a topic since the last call, once all input is handled.
-
-        The order is that of the partitions, and within each of them that of the records.
-        """
-        self._loop.run_until_complete(self._until_idle())
-        found = []
-        for number in range(self._topics.partitions):
-            log, place = self._topics.logs[topic, number], f"{topic}-{number}"
-            found += [self._plain(record) for record in log[self._read.get(place, 0) :]]
-            self._read[place] = len(log)
-        return found
+        self._topics.append(topic, encode(key), encode(value), headers, time_ms, partition)
 
     def advance(self, duration: Duration) -> None:
         """Let time pass."""
-        self._loop.run_until_complete(self._advance(seconds_of("duration", duration)))
+        self._loop.run_until_complete(asyncio.sleep(seconds_of("duration", duration)))
+        self._settle()
 
     def crash(self) -> None:
-        """Kill the worker in the middle of its work, and start another one."""
-        self._loop.run_until_complete(self._crash())
+        """Kill a worker in the middle of its work, and start another one. Tasks may then move between the workers."""
+        self._loop.run_until_complete(self._group.crash(self._app))
 
     @property
     def now_ms(self) -> int:
         """The virtual time in milliseconds since 1970."""
-        return BEGAN_MS + round(self._loop.time() * 1000)
+        return self._began_ms + round(self._loop.time() * 1000)
 
-    # --- the worker --------------------------------------------------------------------------------------------------
+    # --- what a test sees, once all input is handled -----------------------------------------------------------------
 
-    def _plain(self, record: Origin) -> tuple[Any, Any]:
-        key, value = self._topics.kinds.get((record.topic, record.partition, record.offset), (bytes, bytes))
-        return _decoded(record.key, key), _decoded(record.value, value)
+    def read(self, topic: str, *, key: Any = None, value: Any = None) -> list[tuple[Any, Any]]:
+        """Return the keys and values that were written to a topic since the last call.
+
+        The order is that of the partitions, and within each of them that of the records. ``key`` and ``value`` are
+        types or codecs, as those of a consumer. The default is the type that the application has written.
+        """
+        self._settle()
+        found = []
+        for number in range(self._topics.partitions):
+            place = f"{topic}-{number}"
+            records = self._topics.records(topic, number, self._read.get(place, 0))
+            found += [self._plain(record, key, value) for record in records]
+            self._read[place] = len(self._topics.logs[topic, number])
+        return found
+
+    def records(self, topic: str, *, key: Any = None, value: Any = None) -> list[Record[Any, Any]]:
+        """Return all records of a topic so far, with their times, headers, partitions and offsets. See ``read``."""
+        self._settle()
+        return [
+            Record(*self._plain(record, key, value), record.timestamp_ms, record.headers, topic, number, record.offset)
+            for number in range(self._topics.partitions)
+            for record in self._topics.records(topic, number, 0)
+        ]
+
+    @property
+    def dropped(self) -> Counter[tuple[str, str]]:
+        """The number of dropped records by step and reason. What a crash has undone is not counted."""
+        self._settle()
+        return self._group.dropped
+
+    def get(self, store: str, key: Any, default: Any = None) -> Any:
+        """Return what a store has for a key, or ``default``. See ``App.get``."""
+        return self._query(self._group.queries.get(store, key, default))
+
+    def items(self, store: str) -> list[tuple[Any, Any]]:
+        """Return all keys and values of a store, in the order of the encoded keys."""
+        return self._query(self._group.items(store))
+
+    def windows(
+        self, store: str, key: Any, *, at: Moment | None = None, begin: Moment | None = None, end: Moment | None = None
+    ) -> Sequence[Result]:
+        """Return the windows of a key. See ``App.windows``."""
+        return self._query(self._group.queries.windows(store, key, at=at, begin=begin, end=end))
+
+    def timers(self, store: str, key: Any) -> Sequence[WaitingTimer]:
+        """Return the timers of a key that are not due yet. See ``App.timers``."""
+        return self._query(self._group.queries.timers(store, key))
+
+    # --- the workers -------------------------------------------------------------------------------------------------
+
+    def _plain(self, record: Origin, key: Any = None, value: Any = None) -> tuple[Any, Any]:
+        written = self._topics.kinds.get((record.topic, record.partition, record.offset), (bytes, bytes))
+        return _decoded(record.key, key or written[0]), _decoded(record.value, value or written[1])
+
+    def _settle(self) -> None:
+        self._loop.run_until_complete(self._group.until_idle())
+
+    def _query(self, query: Coroutine[Any, Any, T]) -> T:
+        try:
+            self._settle()
+            return self._loop.run_until_complete(query)
+        finally:
+            query.close()
 
     async def _start(self) -> None:
-        self._resources = AsyncExitStack()
-        for resource in self._app.resources:
-            resource.opened.append(await self._resources.enter_async_context(resource.make()))
-            self._resources.callback(resource.opened.pop)
-        topics, names = self._topics, self._app.graph.topics
-        if self._app.is_transactional:
-            self._inputs = ledger = MemoryLedger(topics, names)
-            partitions = dict.fromkeys(names, topics.partitions)
-            storages = self._storages
-            self._engine = StateEngine(self._app, ledger, partitions, lambda: self.now_ms, storages, is_test=True)
-            self._engine.assign([(name, number) for name in names for number in range(topics.partitions)])
-        else:
-            self._inputs, self._outputs = MemoryInputs(topics, names), MemoryOutputs(topics)
-            self._engine = Engine(self._app, self._inputs, self._outputs, is_test=True)
-        regular = [schedule.run(lambda: self.now_ms, lambda: True) for schedule in self._app.schedules]
-        self._running = asyncio.create_task(run_together(self._engine.run(), regular))
+        await self._group.start(self._app)
 
     async def _stop(self) -> None:
-        assert self._running is not None
-        assert self._resources is not None
-        self._running.cancel()
-        await asyncio.wait([self._running])
-        await self._resources.aclose()
+        await self._group.stop()
 
-    async def _crash(self) -> None:
-        assert self._engine is not None
-        for _ in range(self._chance.randrange(CRASH_STEPS_MAX)):
-            await asyncio.sleep(0)
-        assert self._inputs is not None
-        self._inputs.is_cut = self._outputs.is_cut = True  # what a dead process still does has no effect
-        self._engine.lose(list(self._engine.tasks))
-        await self._stop()
-        await self._start()
+    @property
+    def _engine(self) -> object:
+        return self._group.members[0].engine
 
-    async def _advance(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-        await self._until_idle()
-
-    async def _until_idle(self) -> None:
-        """Wait until the worker has handled all input, or has failed."""
-        assert self._inputs is not None
-        assert self._engine is not None
-        assert self._running is not None
-        while not self._running.done():
-            for _ in range(TURNS):
-                await asyncio.sleep(0)
-            if self._engine.is_ending:
-                await asyncio.wait([self._running])
-            elif self._engine.is_idle and self._inputs.has_read_all:
-                return
-            else:
-                await asyncio.sleep(TICK_S)
-        self._running.result()
-        raise OttlaError("the worker has ended.", code="OTTLA-CLOSED")
+    @property
+    def _inputs(self) -> object:
+        return self._group.members[0].inputs
 
 
-def _decoded(data: bytes | None, kind: type) -> Any:
-    codec = None if data is None else codec_for(kind)
+def _check_count(name: str, given: object, most: int) -> None:
+    if type(given) is not int or not 1 <= given <= most:
+        raise ConfigError(f"{name} is {given!r:.100}.", hint=f"Give a number from 1 to {most}.")
+
+
+def _decoded(data: bytes | None, kind: Any) -> Any:
+    codec = None if data is None else without_schema(codec_of_topic(kind, "", "value"))
     return data if codec is None or data is None else codec.decode(data)

@@ -1,18 +1,19 @@
 """Finds what the stores of an application have, in this worker and in others."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
 from ottla.client import OttlaError, partition_for_key
 
 from ..graph import Graph
-from ..state.engine import StateEngine
+from ..roster.entries import WorkerEntry
+from ..rows import Place
 from ..state.store import StoreSpec
+from ..state.task import StateTask
 from ..state.timers import TIMERS
-from .others import OtherWorkers
 from .questions import Entry, Part, Question, Span, in_order, span_of
 
 PATIENCE_S = 30.0
@@ -22,6 +23,24 @@ ENTRIES_MAX = 10_000
 """The most windows or timers of a key."""
 Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[Entry], int] | None]
 """Returns entries from this worker's copy of another one's store, and their age. See ``Standbys.read``."""
+
+
+class LocalTasks(Protocol):
+    """The source of the tasks whose stores are in this process."""
+
+    @property
+    def tasks(self) -> Mapping[Place, StateTask]:
+        """The tasks by unit and partition number."""
+
+
+class RemoteTasks(Protocol):
+    """The workers in other processes. See ``OtherWorkers``."""
+
+    async def ask(self, store: str, unit: str, question: Question) -> list[Part]:
+        """Return the responses of the workers that have partitions of the question."""
+
+    def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
+        """Return a worker that should have responded for one of these partitions."""
 
 
 class Answers:
@@ -34,9 +53,9 @@ class Answers:
     def __init__(
         self,
         graph: Graph,
-        engine: StateEngine,
+        engine: LocalTasks,
         partitions: Mapping[str, int],
-        others: OtherWorkers,
+        others: RemoteTasks,
         now_ms: Callable[[], int],
         copies: Copies,
     ) -> None:

@@ -70,14 +70,15 @@ def span_of_time(now_ms: int, at: Moment | None, begin: Moment | None, end: Mome
     if at is not None:
         if (begin, end) != (None, None):
             raise ConfigError("a query has either one time, or a begin and an end.")
-        at_ms = _moment_ms(at, now_ms)
+        at_ms = moment_ms(at, now_ms)
         return at_ms, at_ms + 1
     first_ms, last_ms = ALWAYS
-    begin_ms = first_ms if begin is None else _moment_ms(begin, now_ms)
-    return begin_ms, last_ms if end is None else _moment_ms(end, now_ms)
+    begin_ms = first_ms if begin is None else moment_ms(begin, now_ms)
+    return begin_ms, last_ms if end is None else moment_ms(end, now_ms)
 
 
-def _moment_ms(given: Moment, now_ms: int) -> int:
+def moment_ms(given: Moment, now_ms: int) -> int:
+    """Return a time in milliseconds since 1970. Raises ConfigError."""
     if isinstance(given, datetime):
         given = given.isoformat()
     try:

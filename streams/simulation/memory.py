@@ -1,27 +1,37 @@
-"""Topics in memory, for an application's tests."""
+"""Topics and stores in memory, for an application's tests."""
 
 import asyncio
 import random
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from typing import Any
 
 from ottla.client import ConsumerRecord, partition_for_key
 
 from ..rows import Batch, Headers, Origin, Place, Rows, batches_of
-from ..state.committed import Change
-from ..state.storage import Bounds
+from ..state.committed import Change, Committed, Dictionary
+from ..state.storage import Bounds, MemoryStorage, Storage
+from ..state.store import StoreSpec
 
 
 class Topics:
-    """Topics in memory, and what the application has committed."""
+    """Topics in memory, and what the application has committed.
 
-    def __init__(self, partitions: int, chance: random.Random, now_ms: Callable[[], int]) -> None:
+    ``batch`` is the largest number of records of one read. Reads and commits take up to ``latency_s``.
+    """
+
+    def __init__(
+        self, partitions: int, chance: random.Random, now_ms: Callable[[], int], batch: int, latency_s: float
+    ) -> None:
         self.partitions = partitions
+        self.batch = batch
+        self._latency_s = latency_s
         self.now_ms = now_ms
         self.chance = chance
         self.logs: defaultdict[Place, list[Origin]] = defaultdict(list)
         self.kinds: dict[tuple[str, int, int], tuple[type, type]] = {}  # of keys and values, by place and offset
+        self.markers: set[tuple[str, int, int]] = set()  # the offsets at which a transaction ends
         self.committed: dict[Place, int] = {}
         self.appended = asyncio.Event()
 
@@ -44,51 +54,70 @@ class Topics:
         self.wake()
         return record
 
+    def records(self, topic: str, number: int, begin: int) -> list[Origin]:
+        """Return the records of a partition from an offset on, as a consumer gets them."""
+        return [record for record in self.logs[topic, number][begin:] if record[:3] not in self.markers]
+
     def wake(self) -> None:
         """Wake all that wait for records."""
         self.appended.set()
         self.appended = asyncio.Event()
 
+    async def delay(self) -> None:
+        """Wait for the latency of a request."""
+        if self._latency_s:
+            await asyncio.sleep(self._latency_s * self.chance.random() ** 2)
+
 
 class MemoryInputs:
-    """Reads the topics, from what is committed on. The seed decides which partition comes next."""
+    """Reads the partitions of one worker, from what is committed on. The seed decides which partition comes next.
 
-    def __init__(self, topics: Topics, names: Sequence[str]) -> None:
+    ``on_commit`` is called whenever a commit has taken effect.
+    """
+
+    def __init__(self, topics: Topics, on_commit: Callable[[], None]) -> None:
         self._topics = topics
-        self._positions = {
-            (name, number): topics.committed.get((name, number), 0)
-            for name in names
-            for number in range(topics.partitions)
-        }
+        self._on_commit = on_commit
+        self._positions: dict[Place, int] = {}
         self._paused: set[Place] = set()
         self.is_cut = False
+
+    def assign(self, places: Iterable[Place]) -> None:
+        """Read these partitions, too."""
+        self._positions.update({place: self._topics.committed.get(place, 0) for place in places})
+        self._topics.wake()
+
+    def revoke(self, places: Iterable[Place]) -> None:
+        """Read these partitions no longer."""
+        for place in places:
+            self._positions.pop(place, None)
+            self._paused.discard(place)
 
     @property
     def has_read_all(self) -> bool:
         """Whether everything was read."""
         return all(position == len(self._topics.logs[place]) for place, position in self._positions.items())
 
+    def _ready(self) -> list[Place]:
+        logs = self._topics.logs
+        return [place for place, at in self._positions.items() if place not in self._paused and at < len(logs[place])]
+
     async def read(self) -> Sequence[Batch]:
         """See Inputs.read."""
-        while True:
-            appended = self._topics.appended
-            ready = [
-                place
-                for place, position in self._positions.items()
-                if place not in self._paused and position < len(self._topics.logs[place])
-            ]
-            if ready:
-                break
-            await appended.wait()
-        place = self._topics.chance.choice(ready)
+        topics = self._topics
+        while not (ready := self._ready()):
+            await topics.appended.wait()
+            if self._ready():
+                await topics.delay()
+        place = topics.chance.choice(ready)
         begin = self._positions[place]
-        records = self._topics.logs[place][begin : begin + self._topics.chance.randint(1, 100)]
+        records = topics.logs[place][begin : begin + topics.chance.randint(1, topics.batch)]
         self._positions[place] += len(records)
         return batches_of(records)
 
     def is_at_end(self, place: Place) -> bool:
         """See Ledger.is_at_end."""
-        return self._positions[place] == len(self._topics.logs[place])
+        return self._positions.get(place) == len(self._topics.logs[place])
 
     def pause(self, place: Place) -> None:
         """See Inputs.pause."""
@@ -103,6 +132,7 @@ class MemoryInputs:
         """See Inputs.commit."""
         if not self.is_cut:
             self._topics.committed.update(offsets)
+            self._on_commit()
 
 
 class MemoryOutputs:
@@ -132,8 +162,8 @@ class MemoryOutputs:
 class MemoryLedger(MemoryInputs):
     """Inputs and outputs in transactions: all of one counts, or nothing."""
 
-    def __init__(self, topics: Topics, names: Sequence[str]) -> None:
-        super().__init__(topics, names)
+    def __init__(self, topics: Topics, names: Sequence[str], on_commit: Callable[[], None]) -> None:
+        super().__init__(topics, on_commit)
         self.changelogs = MemoryChangelogs(topics)
         self._names = names
         self._sent: list[tuple[str, Rows, Rows, int | None]] = []
@@ -159,6 +189,8 @@ class MemoryLedger(MemoryInputs):
         except BaseException:
             self._positions.update({place: self._topics.committed.get(place, 0) for place in self._positions})
             raise
+        positions = {**self._positions, **self._up_to}
+        await self._topics.delay()
         if not self.is_cut:
             outputs = MemoryOutputs(self._topics)
             for sent in self._sent:
@@ -166,8 +198,9 @@ class MemoryLedger(MemoryInputs):
             changelogs = {(topic, number) for topic, _, _, number in self._sent if topic not in self._names}
             for topic, number in sorted(changelogs, key=str):
                 if number is not None:
-                    self._topics.append(topic, None, None, (), None, number)  # the marker of the transaction's end
-            self._topics.committed.update({**self._positions, **self._up_to})
+                    self._topics.markers.add(self._topics.append(topic, None, None, (), None, number)[:3])
+            self._topics.committed.update(positions)
+            self._on_commit()
         await asyncio.sleep(0)  # the worker may crash before it knows
 
     async def follow(self, topic: str) -> AsyncIterator[Sequence[Batch]]:
@@ -207,3 +240,22 @@ class MemoryChangelogs:
             records = self._topics.logs[topic, partition][begin:until]
             yield until, [(record.key, record.value) for record in records if record.key is not None]
             begin = until
+
+
+class _Decoded(Dictionary):
+    """Keeps no object of the program beyond a commit: the values are those that a restart would read."""
+
+    def commit(self, values: Mapping[Any, Any], records: Sequence[Change]) -> None:
+        """See Committed.commit."""
+        self.load(records)
+
+
+class _DecodingStorage(MemoryStorage):
+    def layer(self, spec: StoreSpec) -> Committed:
+        """See Storage.layer."""
+        return _Decoded(*spec.codecs)
+
+
+def decoded_after_commits(unit: str, number: int) -> Storage:
+    """Return a place in memory whose stores are read back from their bytes after each commit. See ``Storages``."""
+    return _DecodingStorage()

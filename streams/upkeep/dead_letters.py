@@ -9,8 +9,9 @@ from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicN
 from ..app import App
 from ..client_parts import ProducerOutputs
 from ..rows import Batch, Origin, batches_of
+from ..steps.counts import Counts
 from ..steps.failures import Failures
-from ..steps.step import Counts, TaskParts
+from ..steps.step import TaskParts
 from ..task import Task
 
 PREFIXES = ("__streams.errors.", "ottla.streams.")

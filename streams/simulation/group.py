@@ -1,0 +1,216 @@
+"""The workers of an application's test: a consumer group in one event loop.
+
+Each member has its own engine, reads only its own partitions, and commits its own transactions. As on a cluster, a task
+moves in two steps: its worker revokes it after the open transaction, and the next one restores its stores from the
+changelogs and reads from the committed positions. The seed decides which member gets which task.
+"""
+
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from contextlib import AsyncExitStack
+from typing import Any
+
+from ottla.client import OttlaError
+
+from ..app import App
+from ..engine import Engine
+from ..queries.answers import Answers
+from ..queries.asking import Queries
+from ..queries.questions import Part, Question
+from ..resources import Resource
+from ..rows import Place
+from ..schedules import run_together
+from ..state.engine import StateEngine
+from ..state.storage import Storages
+from ..state.task import StateTask
+from .memory import MemoryInputs, MemoryLedger, MemoryOutputs, Topics
+
+TICK_S, TURNS = 0.01, 5
+"""How much time passes between two looks at busy workers, and turns of the event loop in which none passes."""
+CRASH_STEPS_MAX = 20
+"""Most turns of the event loop between a call of ``crash`` and the crash."""
+
+
+class Member:
+    """One worker. ``units`` has its tasks, by unit and partition number."""
+
+    def __init__(self, app: App, topics: Topics, storages: Storages) -> None:
+        self._app = app
+        self._topics = topics
+        self._outputs = MemoryOutputs(topics)
+        self._resources = AsyncExitStack()
+        self.units: set[Place] = set()
+        self.committed_drops: Counter[tuple[str, str]] = Counter()
+        self.running: asyncio.Task[None] | None = None
+        self.inputs: MemoryInputs
+        self.engine: Engine | StateEngine
+        if app.is_transactional:
+            self.inputs = ledger = MemoryLedger(topics, app.graph.topics, self._note_commit)
+            partitions = dict.fromkeys(app.graph.topics, topics.partitions)
+            self.engine = StateEngine(app, ledger, partitions, topics.now_ms, storages, is_test=True)
+        else:
+            self.inputs = MemoryInputs(topics, self._note_commit)
+            self.engine = Engine(app, self.inputs, self._outputs, is_test=True)
+
+    async def start(self) -> None:
+        """Open the resources, and run the engine."""
+        app = self._app
+        for resource in app.resources:
+            opened = await self._resources.enter_async_context(resource.make())
+            resource.opened.append(opened)
+            self._resources.callback(_forget, resource, opened)
+
+        def is_chosen() -> bool:
+            return not app.graph.topics or (app.graph.unit_of(app.graph.topics[0]), 0) in self.units
+
+        regular = [schedule.run(self._topics.now_ms, is_chosen) for schedule in app.schedules]
+        self.running = asyncio.create_task(run_together(self.engine.run(), regular))
+
+    async def stop(self) -> None:
+        """End the engine, and close the resources."""
+        if self.running is not None:
+            self.running.cancel()
+            await asyncio.wait([self.running])
+        await self._resources.aclose()
+
+    async def kill(self) -> None:
+        """End the worker so that nothing it still does has an effect."""
+        self.inputs.is_cut = self._outputs.is_cut = True
+        self.engine.lose(list(self.engine.tasks))
+        await self.stop()
+
+    def _places(self, units: Iterable[Place]) -> list[Place]:
+        topics = self._app.graph.units
+        return [(topic, number) for unit, number in sorted(units) for topic in topics[unit]]
+
+    def assign(self, units: set[Place]) -> None:
+        """Begin these tasks."""
+        self.units |= units
+        self.inputs.assign(self._places(units))
+        if isinstance(self.engine, StateEngine):
+            self.engine.assign(self._places(units))
+
+    async def revoke(self, units: set[Place]) -> None:
+        """Commit and end these tasks."""
+        places = self._places(units)
+        if isinstance(self.engine, Engine):  # it would begin a task anew for a record that it reads meanwhile
+            self.inputs.revoke(places)
+        await self.engine.give_up(places)
+        self.inputs.revoke(places)
+        self.units -= units
+
+    @property
+    def drops(self) -> Counter[tuple[str, str]]:
+        """The number of dropped records by step and reason."""
+        steps = self.engine.counts.items()
+        return Counter({(step, why): count for step, counts in steps for why, count in counts.dropped.items()})
+
+    def _note_commit(self) -> None:
+        self.committed_drops = self.drops
+
+
+def _forget(resource: Resource[Any], opened: object) -> None:
+    del resource.opened[next(index for index, each in enumerate(resource.opened) if each is opened)]
+
+
+class Group:
+    """All workers of a test. ``queries`` reads their stores."""
+
+    def __init__(self, topics: Topics, size: int, storages: Storages) -> None:
+        self._topics = topics
+        self._size = size
+        self._storages = storages
+        self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
+        self._app: App | None = None
+        self.members: list[Member] = []
+        self.queries = Queries("")
+
+    async def start(self, app: App) -> None:
+        """Start workers of an application until the group is complete, and assign the tasks."""
+        self._serve_queries(app)
+        while len(self.members) < self._size:
+            self.members.append(Member(app, self._topics, self._storages))
+            await self.members[-1].start()
+        units = [(unit, number) for unit in app.graph.units for number in range(self._topics.partitions)]
+        if self._size > 1:
+            self._topics.chance.shuffle(units)
+        shares = [(member, set(units[index :: self._size])) for index, member in enumerate(self.members)]
+        for member, share in shares:
+            if moving := member.units - share:
+                await member.revoke(moving)
+        for member, share in shares:
+            member.assign(share - member.units)
+
+    async def stop(self) -> None:
+        """Stop all workers."""
+        self._serve_queries(None)
+        async with AsyncExitStack() as stopping:
+            while self.members:
+                stopping.push_async_callback(self.members.pop().stop)
+
+    async def crash(self, app: App) -> None:
+        """Kill one worker, and start one of this application in its place."""
+        chance = self._topics.chance
+        for _ in range(chance.randrange(CRASH_STEPS_MAX)):
+            await asyncio.sleep(0)
+        await self._topics.delay()
+        dead = self.members.pop(chance.randrange(self._size) if self._size > 1 else 0)
+        await dead.kill()
+        self._earlier_drops += dead.committed_drops
+        await self.start(app)
+
+    async def until_idle(self) -> None:
+        """Wait until the workers have handled all input. Raises the error of one that has failed."""
+        while True:
+            for _ in range(TURNS):
+                await asyncio.sleep(0)
+            for member in self.members:
+                assert member.running is not None
+                if member.engine.is_ending or member.running.done():
+                    await asyncio.wait([member.running])
+                    member.running.result()
+                    raise OttlaError("the worker has ended.", code="OTTLA-CLOSED")
+            if all(member.engine.is_idle and member.inputs.has_read_all for member in self.members):
+                return
+            await asyncio.sleep(TICK_S)
+
+    @property
+    def dropped(self) -> Counter[tuple[str, str]]:
+        """The number of dropped records by step and reason."""
+        return sum((member.drops for member in self.members), self._earlier_drops.copy())
+
+    # --- queries -----------------------------------------------------------------------------------------------------
+
+    def _serve_queries(self, app: App | None) -> None:
+        """Serve the queries of the test, and those of the application's own functions."""
+        if self._app is not None:
+            self._app.answers.remove(self.queries.answers.pop())
+        self._app = app
+        if app is not None:
+            partitions = dict.fromkeys(app.graph.topics, self._topics.partitions)
+            answers = Answers(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
+            self.queries = Queries(app.name)
+            self.queries.answers.append(answers)
+            app.answers.append(answers)
+
+    async def items(self, store: str) -> list[tuple[Any, Any]]:
+        """Return all committed keys and values of a store."""
+        [answers] = self.queries.answers
+        spec = answers.spec_of(store)
+        found = await answers.entries(spec, [(b"", None)], sys.maxsize)
+        return [answers.decoded(spec, entry) for entry in found.entries]
+
+    @property
+    def tasks(self) -> Mapping[Place, StateTask]:
+        """See LocalTasks.tasks."""
+        engines = (member.engine for member in self.members)
+        return {place: task for each in engines if isinstance(each, StateEngine) for place, task in each.tasks.items()}
+
+    async def ask(self, store: str, unit: str, question: Question) -> list[Part]:
+        """See RemoteTasks.ask. All tasks are local."""
+        return []
+
+    def silent(self, unit: str, partitions: Iterable[int]) -> None:
+        """See RemoteTasks.silent."""
