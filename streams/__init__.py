@@ -7,10 +7,10 @@ from .aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, S
 from .app import App
 from .errors import Retry, StepFailed
 from .joins.table import Table
-from .rows import Record
+from .rows import Record, Window
 from .state.store import Store
 from .stream import Stream
-from .windows.kinds import hopping, session, sliding, tumbling
+from .windows.kinds import calendar, hopping, session, sliding, tumbling, until
 
 __all__ = [
     "App",
@@ -29,8 +29,11 @@ __all__ = [
     "Stream",
     "Sum",
     "Table",
+    "Window",
+    "calendar",
     "hopping",
     "session",
     "sliding",
     "tumbling",
+    "until",
 ]

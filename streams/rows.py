@@ -17,6 +17,20 @@ Headers = tuple[tuple[str, bytes | None], ...]
 Origin = ConsumerRecord[bytes, bytes]
 Place = tuple[str, int]
 """A topic and a partition."""
+START, END = "ottla.streams.start", "ottla.streams.end"
+"""The headers with the bounds of a result's window: milliseconds since 1970, as decimal text."""
+
+
+class Window(NamedTuple):
+    """The bounds of a window, in milliseconds since 1970."""
+
+    start_ms: int
+    end_ms: int
+
+    @property
+    def headers(self) -> Headers:
+        """The headers that name the window."""
+        return ((START, b"%d" % self.start_ms), (END, b"%d" % self.end_ms))
 
 
 class Record(NamedTuple, Generic[K, V]):
@@ -32,6 +46,13 @@ class Record(NamedTuple, Generic[K, V]):
     topic: str = ""
     partition: int = -1
     offset: int = -1
+
+    @property
+    def window(self) -> Window | None:
+        """The window of which the record is a result, or None. Its headers have it, so it also passes topics."""
+        headers = dict(self.headers)
+        start, end = headers.get(START), headers.get(END)
+        return None if start is None or end is None else Window(int(start), int(end))
 
     def at(self, after: Duration | None, *, name: str = "", wall: bool = False) -> "Timer":
         """Return a timer, which ``process`` sets if its function yields it. ``on_time`` then gets this record later.

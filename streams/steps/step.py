@@ -46,6 +46,7 @@ class TaskParts:
     marks: dict[str, int] = field(default_factory=dict)
     tasks_before: Mapping[str, int] = field(default_factory=dict)
     whole: "Mapping[str, WholeTable]" = field(default_factory=dict)
+    shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
 
     def store(self, spec: "StoreSpec") -> "Store[Any, Any]":
         """Return the task's part of a store."""

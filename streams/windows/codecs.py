@@ -1,11 +1,21 @@
 """The codecs of window stores."""
 
+import struct
+from collections.abc import Callable
 from typing import Any
 
 from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 LENGTH, SIZE = 4, 8
+_CHANGE = struct.Struct(">qQ")
+CHANGES: Codec[Any] = FunctionCodec(lambda given: _CHANGE.pack(*given), _CHANGE.unpack)
+"""The codec of the time of a window's newest record, and the bits of the ports for which its result is pending."""
+
+
+def key_order(codec: Codec[Any] | None) -> Callable[[Any], bytes]:
+    """Return the function by which keys are sorted. Any key has bytes, but not any two keys can be compared."""
+    return bytes if codec is None else codec.encode
 
 
 def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
@@ -24,12 +34,12 @@ def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
 
 
 # A window is found by its start and its key. Those of one key follow each other, so that a query finds them:
-# | length of the key: u32 | key | start: u64 |
+# | length of the key: u32 | key | start: i64 |
 
 
 def place_of(key: bytes, start_ms: int) -> bytes:
     """Return the encoded start and key of a window, for an encoded key."""
-    return b"%b%b%b" % (len(key).to_bytes(LENGTH, "big"), key, start_ms.to_bytes(SIZE, "big"))
+    return b"%b%b%b" % (len(key).to_bytes(LENGTH, "big"), key, start_ms.to_bytes(SIZE, "big", signed=True))
 
 
 def window_keys(codec: Codec[Any] | None) -> Codec[Any]:
@@ -41,6 +51,6 @@ def window_keys(codec: Codec[Any] | None) -> Codec[Any]:
 
     def decode(data: bytes) -> tuple[int, Any]:
         key = data[LENGTH:-SIZE]
-        return int.from_bytes(data[-SIZE:], "big"), key if codec is None else codec.decode(key)
+        return int.from_bytes(data[-SIZE:], "big", signed=True), key if codec is None else codec.decode(key)
 
     return FunctionCodec(encode, decode)

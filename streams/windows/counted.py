@@ -3,45 +3,42 @@
 from collections.abc import Iterable
 from typing import Any
 
-from ..errors import OnError
-from ..state.folds import Fold
-from ..state.store import StoreSpec
 from ..steps.step import TaskParts
 from .kinds import Counted
-from .ports import Result
-from .step import WindowStep
+from .ports import Result, WindowKey
+from .step import ADDED, NO_VALUE, WindowSpec, WindowStep
 
 
 class CountedWindows(WindowStep):
     """Collects so many records of each key. The store has the first and last time, the number and the state by key.
 
-    A window is over with its last record, whatever the time.
+    A window closes with its last record, whatever the time.
     """
 
-    def __init__(
-        self, name: str, parts: TaskParts, spec: StoreSpec, fold: Fold, kind: Counted, on_error: OnError | None
-    ) -> None:
-        super().__init__(name, parts, spec, fold, kind, on_error)
+    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Counted) -> None:
+        super().__init__(name, parts, spec, kind)
         self._records = kind.records
 
-    def _add(self, time_ms: int, key: Any, value: Any) -> bool:
+    def _add(self, time_ms: int, key: Any, value: Any) -> int:
         window = 0, key
         first_ms, last_ms, number, state = self._store.get(window) or (time_ms, time_ms, 0, None)
         state = self._fold.add(state, value)
-        first_ms, last_ms = min(first_ms, time_ms), max(last_ms, time_ms)
-        if number + 1 < self._records:
-            self._store[window] = first_ms, last_ms, number + 1, state
-            self._touched[window] = None
-            return True
-        if window in self._store:
+        if state is None and value is None:
+            return NO_VALUE
+        last_ms = max(last_ms, time_ms)
+        self._store[window] = min(first_ms, time_ms), last_ms, number + 1, state
+        self._changed(window, last_ms)
+        if number + 1 >= self._records:
+            self._close(window)
             del self._store[window]
-        self._touched.pop(window, None)
-        self._ended.append(Result(key, self._fold.result(state), first_ms, last_ms + 1))
-        return True
+        return ADDED
 
-    def _result(self, window: tuple[int, Any]) -> Result | None:
-        found = self._store.get(window)
-        return None if found is None else Result(window[1], self._fold.result(found[3]), found[0], found[1] + 1)
+    def _result(self, window: WindowKey) -> Result:
+        first_ms, last_ms, _, state = self._store[window]
+        return Result(window[1], self._fold.result(state), first_ms, last_ms + 1)
 
-    def _take_over(self) -> Iterable[Result]:
-        return ()
+    def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
+        return [(window, found[1]) for window, found in self._store.items()]
+
+    def _close_due(self) -> bool:
+        return False

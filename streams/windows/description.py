@@ -13,14 +13,15 @@ from ..graph import Node
 from ..options import Options, on_error_with_store
 from ..state.folds import Fold, aggregating, counting, reducing
 from ..steps.step import Step, TaskParts
-from .codecs import after_numbers, window_keys
+from .codecs import CHANGES, after_numbers, window_keys
 from .counted import CountedWindows
-from .fixed import FixedWindows
-from .kinds import Counted, Fixed, Kind, Session, Sliding
-from .ports import Changes, Final, Late, Port
+from .fixed import DeadlineWindows, FixedWindows
+from .kinds import Calendar, Counted, Fixed, Kind, Session, Sliding, Until
+from .ports import Changes, Final, Late, PeriodicChanges, Port
 from .sessions import Sessions
 from .shown import ShownWindows
 from .sliding import SlidingWindows
+from .step import WindowSpec
 
 if TYPE_CHECKING:
     from ..aggregates import Aggregate
@@ -30,24 +31,58 @@ K = TypeVar("K")
 V = TypeVar("V")
 W = TypeVar("W")
 
+STEPS: dict[type, tuple[Callable[..., Step], int]] = {
+    Fixed: (FixedWindows, 0),
+    Calendar: (FixedWindows, 0),
+    Until: (DeadlineWindows, 2),
+    Session: (Sessions, 1),
+    Sliding: (SlidingWindows, 0),
+    Counted: (CountedWindows, 3),
+}
+"""For each kind, its step, and how many numbers its store has before each state."""
+PERIODIC_MAX = 64
+
 
 class Results(Generic[K, V, W]):
-    """The results of windows. Choose when to get them.
+    """The results of windows. Choose when to get them. ``Record.window`` has the window of each result."""
 
-    Headers name the window of each result: ``ottla.streams.start`` and ``ottla.streams.end``, in milliseconds.
-    """
-
-    def __init__(self, source: "Stream[K, V]", window: Node) -> None:
+    def __init__(
+        self, source: "Stream[K, V]", name: str, spec: WindowSpec, kind: Kind, make: Callable[..., Step]
+    ) -> None:
         self._source = source
-        self._window = window
+        self._spec = spec
+        self._kind = kind
+        self._periodic = 0
+        self._window = Node(source._graph.name(name), lambda name, parts: make(name, parts, self._spec, kind))
+        source._node.outputs.append(self._window)
 
     def final(self) -> "Stream[K, W]":
-        """Return each result once, when its window is over."""
+        """Return each result once, when its window closes. Its timestamp is the last millisecond of the window."""
         return self._port("final", Final)
 
     def changes(self, *, every: Duration = 0) -> "Stream[K, W]":
-        """Return the present result of each window that has changed, at once or every so often."""
-        return self._port("changes", partial(Changes, every_ms=duration_or_zero_ms("every", every)))
+        """Return a result for each record and window, or with ``every`` the newest ones regularly by the wall clock.
+
+        The timestamp of a result is that of the newest record in its window.
+        """
+        every_ms = duration_or_zero_ms("every", every)
+        if every_ms or isinstance(self._kind, Fixed | Calendar):  # the other kinds know their newest record
+            self._track_changes()
+        if not every_ms:
+            return self._port("changes", Changes)
+        if self._periodic == PERIODIC_MAX:
+            raise ConfigError(f"a window has more than {PERIODIC_MAX} changes(every=).", hint="Branch one of them.")
+        bit, self._periodic = 1 << self._periodic, self._periodic + 1
+        return self._port("changes", partial(PeriodicChanges, store=self._spec.store.name, every_ms=every_ms, bit=bit))
+
+    def _track_changes(self) -> None:
+        if self._spec.changes is None:
+            graph, store = self._source._graph, self._spec.store
+            changes = graph.add_store(
+                f"{store.name}-window-changes", store.key, CHANGES, keeps_times=True, meaning="changes of windows"
+            )
+            graph.place_store(changes, str(self._source._types.topic))
+            self._spec = self._spec._replace(changes=changes)
 
     def late(self) -> "Stream[K, V]":
         """Return the records that came after the end of their windows, with their delay in ``ottla.streams.late``."""
@@ -64,7 +99,7 @@ class Windowed(Generic[K, V]):
     """A stream whose records are collected in windows. Choose what to make of the values of each key."""
 
     def __init__(self, stream: "Stream[K, V]", kind: Kind) -> None:
-        if not isinstance(kind, Fixed | Session | Sliding | Counted):
+        if type(kind) not in STEPS:
             raise ConfigError(f"{kind!r:.100} is no kind of window.", hint='Write window(tumbling("1m")).')
         self._stream = stream
         self._kind = kind
@@ -105,22 +140,12 @@ class Windowed(Generic[K, V]):
 
     def _folded(self, name: str, fold: Fold, options: Options, *, without_values: bool = False) -> Results[K, V, Any]:
         on_error = on_error_with_store("a window", fold.add, options)
-        stream, kind, state = self._stream, self._kind, fold.codec
-        make: Callable[..., Step]
-        if isinstance(kind, Fixed):
-            make = partial(FixedWindows, kind=kind)
-        elif isinstance(kind, Session):
-            make, state = partial(Sessions, kind=kind), after_numbers(state)
-        elif isinstance(kind, Sliding):
-            make = partial(SlidingWindows, kind=kind)
-        else:
-            make, state = partial(CountedWindows, kind=kind), after_numbers(state, 3)
+        stream, kind = self._stream, self._kind
+        make, numbers = STEPS[type(kind)]
+        state = after_numbers(fold.codec, numbers) if numbers else fold.codec
         key, meaning = stream._key_codec(name), f"{fold.name} in {kind.meaning}"
         shown = ShownWindows(key, kind, fold)
         spec = stream._graph.add_store(name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown)
         stream._graph.follows_time = True
-        placed = stream._placed((spec,), without_values=without_values)
-        make = partial(make, spec=spec, fold=fold, on_error=on_error)
-        node = Node(stream._graph.name(str(options.get("name", name))), make)
-        placed._node.outputs.append(node)
-        return Results(placed, node)
+        placed = stream._placed((spec,), without_values=without_values and not isinstance(kind, Until))
+        return Results(placed, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make)

@@ -1,77 +1,145 @@
-"""Windows of one size: tumbling and hopping ones."""
+"""Windows whose bounds do not depend on other records: tumbling, hopping and calendar windows, and deadlines."""
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable
+from abc import abstractmethod
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from heapq import heappop, heappush
 from typing import Any
 
-from ..errors import OnError
 from ..rows import Rows
-from ..state.folds import Fold
-from ..state.store import StoreSpec
+from ..steps.source import milliseconds
 from ..steps.step import TaskParts
-from .kinds import Fixed
-from .ports import Result
-from .step import WindowStep
+from .kinds import Calendar, Fixed, Until
+from .ports import Result, WindowKey
+from .step import ADDED, NO_VALUE, PARTLY_LATE, TOO_LATE, WindowSpec, WindowStep
 
 
-class FixedWindows(WindowStep):
-    """Keeps windows of one size. The store has their states by start and key."""
+class _KnownEnds(WindowStep):
+    """Windows whose end follows from the time in their store key. A later time means a later end."""
 
-    def __init__(
-        self, name: str, parts: TaskParts, spec: StoreSpec, fold: Fold, kind: Fixed, on_error: OnError | None
-    ) -> None:
-        super().__init__(name, parts, spec, fold, kind, on_error)
-        self._size_ms, self._every_ms = kind.size_ms, kind.every_ms
-        self._open: defaultdict[int, dict[Any, None]] = defaultdict(dict)  # the keys by the start of their window
-        for start_ms, key in list(self._store):
-            if self._is_over(start_ms):
-                self._remove_later((start_ms, key), start_ms + self._size_ms)
+    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Fixed | Calendar | Until) -> None:
+        super().__init__(name, parts, spec, kind)
+        self._open: dict[int, set[Any]] = {}  # the keys of open windows, by the time in the store key
+        self._ends: list[tuple[int, int]] = []  # a heap of the ends and these times
+        for window in list(self._store):
+            if self._is_closed(window[0]):
+                self._remove_later(window, self._end_of(window[0]))
             else:
-                self._open[start_ms][key] = None
+                self._note(*window)
 
-    def _is_over(self, start_ms: int) -> bool:
-        return start_ms + self._size_ms + self._grace_ms <= self.time_ms
+    @abstractmethod
+    def _end_of(self, time_ms: int) -> int:
+        """Return the end of the windows with this time in their store keys."""
 
-    def _add_all(self, rows: Rows) -> bool:
-        if not self._fold.counts or self._every_ms != self._size_ms or None in rows.keys:
-            return False
-        size_ms, store = self._size_ms, self._store
-        starts = [time_ms - time_ms % size_ms for time_ms in rows.times]
-        if self._is_over(min(starts)):
-            return False
-        for window, count in Counter(zip(starts, rows.keys, strict=True)).items():
-            store[window] = store.get(window, 0) + count
-            self._note(window)
-        return True
+    def _is_closed(self, time_ms: int) -> bool:
+        return self._end_of(time_ms) + self._grace_ms <= self.time_ms
 
-    def _add(self, time_ms: int, key: Any, value: Any) -> bool:
-        start_ms, is_in_time = time_ms - time_ms % self._every_ms, False
-        while start_ms > time_ms - self._size_ms:
-            if not self._is_over(start_ms):
-                is_in_time = True
-                window = start_ms, key
-                self._store[window] = self._fold.add(self._store.get(window), value)
-                self._note(window)
-            start_ms -= self._every_ms
-        return is_in_time
-
-    def _note(self, window: tuple[int, Any]) -> None:
-        self._touched[window] = None
-        self._open[window[0]][window[1]] = None
-
-    def _result(self, window: tuple[int, Any]) -> Result | None:
-        state = self._store.get(window)
-        start_ms, key = window
-        return None if state is None else Result(key, self._fold.result(state), start_ms, start_ms + self._size_ms)
+    def _note(self, time_ms: int, key: Any) -> None:
+        keys = self._open.get(time_ms)
+        if keys is None:
+            keys = self._open[time_ms] = set()
+            heappush(self._ends, (self._end_of(time_ms), time_ms))
+        keys.add(key)
 
     @property
     def _next_end_ms(self) -> int | None:
-        return min(self._open) + self._size_ms if self._open else None
+        return self._ends[0][0] if self._ends else None
 
-    def _take_over(self) -> Iterable[Result]:
-        for start_ms in sorted(filter(self._is_over, self._open)):
-            for key in self._open.pop(start_ms):
-                result = self._result((start_ms, key))
-                self._remove_later((start_ms, key), start_ms + self._size_ms)
-                if result is not None:
-                    yield result
+    def _close_due(self) -> bool:
+        before = len(self._ends)
+        while self._ends and self._ends[0][0] + self._grace_ms <= self.time_ms:
+            end_ms, time_ms = heappop(self._ends)
+            for key in sorted(self._open.pop(time_ms), key=self.order):
+                self._close((time_ms, key))
+                self._remove_later((time_ms, key), end_ms)
+        return len(self._ends) < before
+
+
+class FixedWindows(_KnownEnds):
+    """Keeps windows that are the same for all keys. The store has their states by start and key.
+
+    ``starts_of`` returns the starts of the windows that a time belongs to. The default is that of ``kind``.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        parts: TaskParts,
+        spec: WindowSpec,
+        kind: Fixed | Calendar,
+        starts_of: Callable[[int], Sequence[int]] | None = None,
+    ) -> None:
+        self._kind = kind
+        self._starts_of = starts_of or kind.starts_of
+        super().__init__(name, parts, spec, kind)
+
+    def _end_of(self, time_ms: int) -> int:
+        return self._kind.end_of(time_ms)
+
+    def _add_all(self, rows: Rows) -> bool:
+        kind, store = self._kind, self._store
+        if not self._fold.counts or not isinstance(kind, Fixed) or kind.every_ms != kind.size_ms or None in rows.keys:
+            return False
+        size_ms = kind.size_ms
+        starts = [time_ms - time_ms % size_ms for time_ms in rows.times]
+        if self._is_closed(min(starts)):
+            return False
+        for window, count in Counter(zip(starts, rows.keys, strict=True)).items():
+            before = store.get(window, 0)
+            store[window] = before + count
+            if not before:
+                self._note(*window)
+        return True
+
+    def _add(self, time_ms: int, key: Any, value: Any) -> int:
+        starts, store, add = self._starts_of(time_ms), self._store, self._fold.add
+        states = [(start, add(store.get((start, key)), value)) for start in starts if not self._is_closed(start)]
+        if not states:
+            return TOO_LATE
+        outcome = ADDED if len(states) == len(starts) else PARTLY_LATE
+        if value is None and any(state is None for _, state in states):
+            states, outcome = [each for each in states if each[1] is not None], NO_VALUE
+        for start_ms, state in states:
+            store[start_ms, key] = state
+        for start_ms, _ in states:
+            self._note(start_ms, key)
+            self._changed((start_ms, key), time_ms)
+        return outcome
+
+    def _result(self, window: WindowKey) -> Result:
+        start_ms, key = window
+        return Result(key, self._fold.result(self._store[window]), start_ms, self._end_of(start_ms))
+
+    def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
+        return [((start_ms, key), max(0, start_ms)) for start_ms, keys in self._open.items() for key in keys]
+
+
+class DeadlineWindows(_KnownEnds):
+    """Keeps windows whose end is in the values. The store has the first and last time and the state by end and key."""
+
+    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Until) -> None:
+        self._end = kind.end
+        super().__init__(name, parts, spec, kind)
+
+    def _end_of(self, time_ms: int) -> int:
+        return time_ms
+
+    def _add(self, time_ms: int, key: Any, value: Any) -> int:
+        if value is None:
+            return NO_VALUE
+        end_ms = milliseconds(self._end(value))
+        if time_ms >= end_ms or self._is_closed(end_ms):
+            return TOO_LATE
+        first_ms, last_ms, state = self._store.get((end_ms, key)) or (time_ms, time_ms, None)
+        last_ms = max(last_ms, time_ms)
+        self._store[end_ms, key] = min(first_ms, time_ms), last_ms, self._fold.add(state, value)
+        self._note(end_ms, key)
+        self._changed((end_ms, key), last_ms)
+        return ADDED
+
+    def _result(self, window: WindowKey) -> Result:
+        first_ms, _, state = self._store[window]
+        return Result(window[1], self._fold.result(state), first_ms, window[0])
+
+    def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
+        return [((end_ms, key), self._store[end_ms, key][1]) for end_ms, keys in self._open.items() for key in keys]

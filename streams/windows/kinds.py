@@ -1,11 +1,19 @@
-"""The kinds of windows. Their ends are exclusive."""
+"""The kinds of windows. Their ends are exclusive, except those of sessions."""
 
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from datetime import UTC, date, datetime, timedelta, tzinfo
+from functools import lru_cache
+from typing import Any, Literal, NamedTuple
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from ottla.client import ConfigError
 from ottla.client.durations import Duration
 
 from ..durations import duration_ms, duration_or_zero_ms
+
+MONTHS = {"month": 1, "quarter": 3, "year": 12}
+UNITS = ("day", "week", *MONTHS)
+WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 
 
 class Fixed(NamedTuple):
@@ -20,6 +28,78 @@ class Fixed(NamedTuple):
     def meaning(self) -> str:
         """The kind in words. A release that changes it needs a new store."""
         return f"windows of {self.size_ms} ms every {self.every_ms} ms"
+
+    def starts_of(self, time_ms: int) -> Sequence[int]:
+        """Return the starts of the windows that contain a time, in order. As in Kafka, none begins before 1970."""
+        first_ms = max(0, time_ms - self.size_ms + self.every_ms)
+        return range(first_ms - first_ms % self.every_ms, time_ms + 1, self.every_ms)
+
+    def end_of(self, start_ms: int) -> int:
+        """Return the end of a window."""
+        return start_ms + self.size_ms
+
+
+class Calendar(NamedTuple):
+    """Days, weeks, months, quarters or years in a time zone. ``weekday`` is the first day of a week; Monday is 0.
+
+    A window begins at the first midnight of its first day, or when that day begins if the clock skips its midnight.
+    """
+
+    unit: str
+    zone: tzinfo
+    weekday: int
+    grace_ms: int
+    keep_ms: int = 0
+
+    @property
+    def meaning(self) -> str:
+        """See Fixed.meaning."""
+        first = f" from {WEEKDAYS[self.weekday]}" if self.unit == "week" else ""
+        return f"calendar {self.unit}s{first} in {self.zone}"
+
+    def starts_of(self, time_ms: int) -> Sequence[int]:
+        """See Fixed.starts_of."""
+        return self._bounds_of(time_ms)[:1]
+
+    def end_of(self, start_ms: int) -> int:
+        """See Fixed.end_of."""
+        return self._bounds_of(start_ms)[1]
+
+    def _bounds_of(self, time_ms: int) -> tuple[int, int]:
+        day = datetime.fromtimestamp(time_ms // 1000, self.zone).date()
+        bounds = _period(self, day)
+        if time_ms >= bounds[1]:  # the clock was set back across midnight
+            return _period(self, day + timedelta(1))
+        return bounds if time_ms >= bounds[0] else _period(self, day - timedelta(1))
+
+
+@lru_cache(4_096)
+def _period(kind: Calendar, day: date) -> tuple[int, int]:
+    """Return the start and the end of the window that has a day."""
+    if months := MONTHS.get(kind.unit):
+        month = (day.month - 1) // months * months
+        first, behind = (date(day.year + each // 12, each % 12 + 1, 1) for each in (month, month + months))
+    elif kind.unit == "week":
+        first = day - timedelta((day.weekday() - kind.weekday) % 7)
+        behind = first + timedelta(7)
+    else:
+        first, behind = day, day + timedelta(1)
+    # A skipped midnight has the offset from before the change, so it stands for the moment of the change.
+    start, end = (datetime(each.year, each.month, each.day, tzinfo=kind.zone) for each in (first, behind))
+    return round(start.timestamp()) * 1000, round(end.timestamp()) * 1000
+
+
+class Until(NamedTuple):
+    """Windows whose end a function of each value returns."""
+
+    end: Callable[[Any], object]
+    grace_ms: int
+    keep_ms: int = 0
+
+    @property
+    def meaning(self) -> str:
+        """See Fixed.meaning."""
+        return "windows until a deadline"
 
 
 class Session(NamedTuple):
@@ -59,7 +139,7 @@ class Counted(NamedTuple):
         return f"windows of {self.records} records"
 
 
-Kind = Fixed | Session | Sliding | Counted
+Kind = Fixed | Calendar | Until | Session | Sliding | Counted
 
 
 def tumbling(
@@ -88,13 +168,52 @@ def hopping(size: Duration, *, every: Duration, grace: Duration = 0, keep: Durat
     return Fixed(size_ms, every_ms, *_after(grace, keep))
 
 
+def calendar(
+    unit: Literal["day", "week", "month", "quarter", "year"],
+    *,
+    tz: str = "UTC",
+    week_start: str = "monday",
+    grace: Duration = 0,
+    keep: Duration = 0,
+) -> Kind:
+    """Divide time into the days, weeks, months, quarters or years of a time zone, such as "Europe/Berlin".
+
+    A day has 23 or 25 hours when the clock changes. ``week_start`` is the first day of a week. See tumbling.
+    """
+    if unit not in UNITS:
+        raise ConfigError(f"the unit is {unit!r:.100}.", hint=f"Give one of {', '.join(UNITS)}.")
+    if not isinstance(week_start, str) or week_start.lower() not in WEEKDAYS:
+        raise ConfigError(f"week_start is {week_start!r:.100}.", hint=f"Give one of {', '.join(WEEKDAYS)}.")
+    if tz == "localtime":
+        raise ConfigError('tz is "localtime", which may differ between workers.', hint='Write tz="Europe/Berlin".')
+    try:
+        zone = UTC if tz == "UTC" else ZoneInfo(tz)
+    except (ZoneInfoNotFoundError, ValueError, TypeError, OSError) as error:
+        raise ConfigError(
+            f"there is no time zone {tz!r:.100}.",
+            hint='Give an IANA name such as "Europe/Berlin". A system without time zones needs: pip install tzdata',
+        ) from error
+    return Calendar(unit, zone, WEEKDAYS.index(week_start.lower()), *_after(grace, keep))
+
+
+def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Duration = 0) -> Kind:
+    """Collect the records of a key until a deadline in their values, such as the end of an auction. See tumbling.
+
+    ``end`` returns a datetime, or milliseconds since 1970. Records of one key with the same deadline share a window,
+    which starts with the earliest of them. A record whose time is not before its deadline is late.
+    """
+    if not callable(end):
+        raise ConfigError(f"until got {end!r:.100}.", hint="Give a function that returns the deadline of a value.")
+    return Until(end, *_after(grace, keep))
+
+
 def sliding(size: Duration, *, grace: Duration = 0, keep: Duration = 0) -> Kind:
     """For each record, look back over so much time: the records of its key in the last ten minutes. See tumbling."""
     return Sliding(duration_ms("size", size), *_after(grace, keep))
 
 
 def session(*, gap: Duration, grace: Duration = 0, keep: Duration = 0) -> Kind:
-    """Begin a window with the first record of a key, and end it once the key was silent for ``gap``. See tumbling."""
+    """Begin a window with the first record of a key, and end it once the key is silent for more than ``gap``."""
     return Session(duration_ms("gap", gap), *_after(grace, keep))
 
 

@@ -3,16 +3,20 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..rows import Headers, Rows, made_rows
+from ..event_time import IDLE, NEVER
+from ..rows import Headers, Rows, Window, made_rows
 from ..steps.step import Step, TaskParts
 
 if TYPE_CHECKING:
     from .step import WindowStep
 
-START, END, LATE = "ottla.streams.start", "ottla.streams.end", "ottla.streams.late"
-"""Headers with the start and the end of a result's window, and how late a record was, all in milliseconds."""
+LATE = "ottla.streams.late"
+"""The header that says how far a record was behind the watermark, in milliseconds."""
 ROWS_MAX = 5_000
 """Windows pass on so many results at a time."""
+
+WindowKey = tuple[int, Any]
+"""The key of a window in its store: a time, which is usually its start, and the key of its records."""
 
 
 class Result(NamedTuple):
@@ -26,75 +30,118 @@ class Result(NamedTuple):
     @property
     def headers(self) -> Headers:
         """The headers that name the window."""
-        return ((START, b"%d" % self.start_ms), (END, b"%d" % self.end_ms))
+        return Window(self.start_ms, self.end_ms).headers
 
 
 class Port(Step):
     """One of the streams that leave a window step."""
+
+    def __init__(self, name: str, parts: TaskParts) -> None:
+        super().__init__(name, parts)
+        self._results: list[Result] = []
+        self._times: list[int] = []
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
         self._counts.records += len(rows.values)
         self.pass_on(rows)
 
-    def emit(self, results: Sequence[Result]) -> None:
-        """Pass on results. Their time is the last millisecond of their window."""
+    def add(self, result: Result | None, time_ms: int) -> None:
+        """Keep a result and its timestamp for ``flush``."""
+        if result is not None:
+            self._results.append(result)
+            self._times.append(time_ms)
+
+    def flush(self) -> None:
+        """Pass on the results that were added."""
+        results, times = self._results, self._times
+        self._results, self._times = [], []
         for begin in range(0, len(results), ROWS_MAX):
             some = results[begin : begin + ROWS_MAX]
             keys, values = [result.key for result in some], [result.value for result in some]
-            times, headers = [result.end_ms - 1 for result in some], [result.headers for result in some]
-            self.feed(made_rows(self.name, keys, values, times, headers))
+            headers = [result.headers for result in some]
+            self.feed(made_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
 
 
 class Final(Port):
-    """Passes on each result once, when its window is over."""
+    """Passes on each result once, when its window closes. The timestamp is the last millisecond of the window."""
 
 
 class Late(Port):
-    """Passes on records whose windows are over, with how late they came in a header."""
+    """Passes on records whose windows are closed, with how late they came in a header."""
 
 
 class Changes(Port):
-    """Passes on the present results of windows that have changed: at once, or every ``every_ms`` by the wall clock."""
+    """Passes on a result for each record and window. The timestamp is that of the newest record in the window."""
 
-    def __init__(self, name: str, parts: TaskParts, every_ms: int) -> None:
+
+class PeriodicChanges(Port):
+    """Passes on the results of windows that have changed, every ``every_ms`` by the wall clock.
+
+    A result is pending from its change until then. The window step keeps that in a store, under this port's ``bit``,
+    so a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
+    """
+
+    def __init__(self, name: str, parts: TaskParts, store: str, every_ms: int, bit: int) -> None:
         super().__init__(name, parts)
-        self.every_ms = every_ms
+        self.bit = bit
+        self._every_ms = every_ms
+        self._step: WindowStep = parts.shared[store]
         self._next_ms = parts.now_ms() + every_ms
-        self._changed: dict[tuple[int, Any], Result] = {}  # by start and key
+        self._pending = self._step.pending(bit)  # the timestamps of the results
+        self._oldest_ms = min(self._pending.values(), default=None)  # at most the smallest of them
+        self._received_ms = self._passed_ms = NEVER  # watermarks
 
-    def changed(self, results: Sequence[Result]) -> None:
-        """Note new results."""
-        if self.every_ms:
-            self._changed.update({(result.start_ms, result.key): result for result in results})
-        else:
-            self.emit(results)
+    def changed(self, window: WindowKey, time_ms: int) -> None:
+        """Note that the result of a window is pending."""
+        self._pending[window] = time_ms
+        self._oldest_ms = time_ms if self._oldest_ms is None else min(self._oldest_ms, time_ms)
 
-    def gone(self, results: Sequence[Result]) -> None:
-        """Pass on at once that windows have become part of others, as nothing keeps them any more."""
-        for result in results:
-            self._changed.pop((result.start_ms, result.key), None)
-        self.emit(results)
-
-    def ended(self, results: Sequence[Result]) -> None:
-        """Pass on at once what was not passed on yet of windows that are over, as nothing keeps them any more."""
-        self.emit([result for result in results if self._changed.pop((result.start_ms, result.key), None) is not None])
+    def take(self, window: WindowKey) -> int | None:
+        """Forget a window. Returns the timestamp of its result if that was pending."""
+        time_ms = self._pending.pop(window, None)
+        if not self._pending:
+            self._oldest_ms = None
+        return time_ms
 
     @property
     def due_ms(self) -> int | None:
         """See Step.due_ms."""
-        return self._next_ms if self._changed else None
+        return self._next_ms if self._pending else None
 
     def tick(self) -> None:
         """See Step.tick."""
-        now_ms = self._parts.now_ms()
-        if self._changed and now_ms >= self._next_ms:
-            results = list(self._changed.values())
-            self._changed.clear()
-            self._next_ms = now_ms + self.every_ms
-            self.emit(results)
+        now_ms, step = self._parts.now_ms(), self._step
+        if not self._pending or now_ms < self._next_ms:
+            return
+        pending, self._pending, self._oldest_ms = self._pending, {}, None
+        self._next_ms = now_ms + self._every_ms
+        for window in sorted(pending, key=lambda window: (pending[window], step.order(window[1]), window[0])):
+            self.add(step.result(window), pending[window])
+            step.passed_on(window, self.bit, pending[window])
+        self.flush()
+        self.pass_time(self._received_ms)
+
+    def pass_time(self, time_ms: int) -> None:
+        """See Step.pass_time."""
+        self._received_ms = time_ms
+        if self._oldest_ms is not None:
+            time_ms = min(time_ms, self._oldest_ms)
+        if time_ms != IDLE:
+            time_ms = self._passed_ms = max(self._passed_ms, time_ms)
+        super().pass_time(time_ms)
 
 
-def ports_of(step: "WindowStep", kind: type[Port]) -> list[Any]:
-    """Return the step's ports of one kind."""
-    return [port for port in step.outputs if isinstance(port, kind)]
+class Ports(NamedTuple):
+    """The ports of a window step, by kind."""
+
+    final: list[Final]
+    changes: list[Changes]
+    periodic: list[PeriodicChanges]
+    late: list[Late]
+
+
+def ports_among(outputs: Sequence[Step]) -> Ports:
+    """Sort the outputs of a window step."""
+    kinds = Final, Changes, PeriodicChanges, Late
+    return Ports._make([port for port in outputs if isinstance(port, kind)] for kind in kinds)

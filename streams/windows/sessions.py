@@ -6,89 +6,105 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from ..errors import OnError
-from ..state.folds import Fold, merged
-from ..state.store import StoreSpec
+from ..state.folds import merged
 from ..steps.step import TaskParts
 from .kinds import Session
-from .ports import Changes, Result, ports_of
-from .step import WindowStep
+from .ports import Result, WindowKey
+from .step import ADDED, NO_VALUE, TOO_LATE, WindowSpec, WindowStep
 
 
 class Sessions(WindowStep):
     """Keeps sessions. The store has the end and the state of each by start and key.
 
-    A record between two sessions makes one of them. The changes then have a result of None for the one that is gone.
+    The end is the time of the last record plus the gap. As in Kafka Streams, a record at exactly that time still joins
+    the session, so the session closes one millisecond later than other windows with that end.
+
+    A record between two sessions merges them in the order of their starts, and is added last. The changes then have a
+    result of None for each start that is gone.
     """
 
-    def __init__(
-        self, name: str, parts: TaskParts, spec: StoreSpec, fold: Fold, kind: Session, on_error: OnError | None
-    ) -> None:
-        super().__init__(name, parts, spec, fold, kind, on_error)
+    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Session) -> None:
+        super().__init__(name, parts, spec, kind._replace(grace_ms=kind.grace_ms + 1))
         self._gap_ms = kind.gap_ms
-        self._starts: defaultdict[Any, set[int]] = defaultdict(set)  # of open sessions, by key
-        self._ends: list[tuple[int, int, int, Any]] = []  # a heap of end, number, start and key; ends may have moved
+        self._open: defaultdict[Any, dict[int, int]] = defaultdict(dict)  # the ends by key and start
+        # A heap of end, encoded key, start, number and key. A session may have been extended or merged since.
+        self._ends: list[tuple[int, bytes, int, int, Any]] = []
         self._numbers = count()
         for (start_ms, key), (end_ms, _) in list(self._store.items()):
             if end_ms + self._grace_ms <= self.time_ms:
                 self._remove_later((start_ms, key), end_ms)
             else:
-                self._begin(start_ms, end_ms, key)
+                self._open[key][start_ms] = end_ms
+                self._wait_for(start_ms, end_ms, key)
 
-    def _begin(self, start_ms: int, end_ms: int, key: Any) -> None:
-        self._starts[key].add(start_ms)
-        heappush(self._ends, (end_ms, next(self._numbers), start_ms, key))
+    def _wait_for(self, start_ms: int, end_ms: int, key: Any) -> None:
+        heappush(self._ends, (end_ms, self.order(key), start_ms, next(self._numbers), key))
 
-    def _add(self, time_ms: int, key: Any, value: Any) -> bool:
+    def _add(self, time_ms: int, key: Any, value: Any) -> int:
         begin_ms, end_ms = time_ms, time_ms + self._gap_ms
-        store = self._store
-        near = [
-            start for start in sorted(self._starts.get(key, ())) if start < end_ms and store[start, key][0] > time_ms
-        ]
+        store, ends = self._store, self._open.get(key, {})
+        near = sorted(start for start, end in ends.items() if start <= end_ms and end >= time_ms)
         if not near and end_ms + self._grace_ms <= self.time_ms:
-            return False
+            return TOO_LATE
         state = None
         if near:
-            found = [store[start, key] for start in near]
-            begin_ms, end_ms = min(near[0], time_ms), max(end_ms, *(end for end, _ in found))
-            state = merged(self._fold, [each for _, each in found])
-        state = self._fold.add(state, value)  # may raise an error, so nothing has changed before
-        gone = [Result(key, None, start, store[start, key][0]) for start in near if start != begin_ms]
-        for result in gone:
-            del self._store[result.start_ms, key]
-            self._close(result.start_ms, key)
-            self._touched.pop((result.start_ms, key), None)
-        for port in ports_of(self, Changes) if gone else ():
-            port.gone(gone)
+            begin_ms, end_ms = min(near[0], time_ms), max(end_ms, ends[near[-1]])
+            state = merged(self._fold, [store[start, key][1] for start in near])
+        state = self._fold.add(state, value)
+        if state is None and value is None:
+            return NO_VALUE
         store[begin_ms, key] = end_ms, state
+        newest_ms = end_ms - self._gap_ms
+        for start_ms in near:
+            if start_ms != begin_ms:
+                self._retract(Result(key, None, start_ms, ends.pop(start_ms)), newest_ms)
+        self._open[key][begin_ms] = end_ms
         if begin_ms not in near:
-            self._begin(begin_ms, end_ms, key)
-        self._touched[begin_ms, key] = None
-        return True
+            self._wait_for(begin_ms, end_ms, key)
+        self._changed((begin_ms, key), newest_ms)
+        return ADDED
 
-    def _close(self, start_ms: int, key: Any) -> None:
-        self._starts[key].discard(start_ms)
-        if not self._starts[key]:
-            del self._starts[key]
+    def _retract(self, gone: Result, time_ms: int) -> None:
+        """Remove a session that has become part of another one."""
+        window = gone.start_ms, gone.key
+        del self._store[window]
+        self._forget_changes(window)
+        for port in self._ports.changes:
+            port.add(gone, time_ms)
+        for periodic in self._ports.periodic:
+            periodic.take(window)
+            periodic.add(gone, time_ms)
 
-    def _result(self, window: tuple[int, Any]) -> Result | None:
-        found = self._store.get(window)
-        start_ms, key = window
-        return None if found is None else Result(key, self._fold.result(found[1]), start_ms, found[0])
+    def _result(self, window: WindowKey) -> Result:
+        end_ms, state = self._store[window]
+        return Result(window[1], self._fold.result(state), window[0], end_ms)
+
+    def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
+        return [((start, key), end - self._gap_ms) for key, ends in self._open.items() for start, end in ends.items()]
 
     @property
     def _next_end_ms(self) -> int | None:
         return self._ends[0][0] if self._ends else None
 
-    def _take_over(self) -> Iterable[Result]:
+    def _close_due(self) -> bool:
+        has_closed = False
         while self._ends and self._ends[0][0] + self._grace_ms <= self.time_ms:
-            _, number, start_ms, key = heappop(self._ends)
-            result = self._result((start_ms, key))
-            if result is None:
-                continue
-            if result.end_ms + self._grace_ms > self.time_ms:
-                heappush(self._ends, (result.end_ms, number, start_ms, key))
-                continue
-            self._close(start_ms, key)
-            self._remove_later((start_ms, key), result.end_ms)
-            yield result
+            noted_ms, _, start_ms, _, key = heappop(self._ends)
+            ends = self._open.get(key, {})
+            end_ms = ends.get(start_ms)
+            if end_ms == noted_ms:
+                has_closed = True
+                del ends[start_ms]
+                if not ends:
+                    del self._open[key]
+                self._close((start_ms, key))
+                self._remove_later((start_ms, key), end_ms)
+            elif end_ms is not None:
+                self._wait_for(start_ms, end_ms, key)
+        return has_closed
+
+    def _remove(self, window: WindowKey) -> None:
+        """See WindowStep._remove. A late record may have given a newer session the same start."""
+        found = self._store.get(window)
+        if found is not None and found[0] + self._grace_ms + self._keep_ms <= self.time_ms:
+            del self._store[window]

@@ -6,9 +6,16 @@ from typing import Any
 from ottla.client import Codec
 
 from ..state.folds import Fold, merged
+from ..state.grouped import ALWAYS
 from .codecs import place_of
-from .kinds import Counted, Fixed, Kind, Session, Sliding
+from .kinds import Calendar, Counted, Fixed, Kind, Session, Sliding, Until
 from .ports import Result
+
+CALENDAR_MS_MAX = {
+    unit: (days + 1) * 86_400_000
+    for unit, days in {"day": 1, "week": 7, "month": 31, "quarter": 92, "year": 366}.items()
+}
+"""The longest windows of each unit. A zone that crosses the date line repeats a day."""
 
 
 class ShownWindows:
@@ -27,6 +34,10 @@ class ShownWindows:
         match self._kind:
             case Fixed() | Sliding():
                 begin_ms = max(0, begin_ms - self._kind.size_ms)
+            case Calendar():
+                begin_ms = max(0, begin_ms - CALENDAR_MS_MAX[self._kind.unit])
+            case Until():
+                end_ms = ALWAYS[1]  # the store has it by its end
             case Session():
                 begin_ms = 0  # it may have begun at any time
             case Counted():
@@ -48,8 +59,12 @@ class ShownWindows:
             case Counted():
                 start_ms, last_ms, _, state = state
                 end_ms = last_ms + 1
+            case Until():
+                end_ms, (start_ms, _, state) = start_ms, state
+            case Sliding(size_ms):
+                end_ms = start_ms + size_ms
             case kind:
-                end_ms = start_ms + kind.size_ms
+                end_ms = kind.end_of(start_ms)
         return Result(key, self._fold.result(state), start_ms, end_ms)
 
     def _sliding(self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int) -> list[Result]:
@@ -66,5 +81,5 @@ class ShownWindows:
     def changed(self, key: Any, value: Any) -> dict[str, Any]:
         """See Grouped.changed."""
         if value is None:  # it is over, or part of another one
-            return {"key": key[1], "value": None, "start_ms": key[0]}
+            return {"key": key[1], "value": None, "end_ms" if isinstance(self._kind, Until) else "start_ms": key[0]}
         return self._result(key, value)._asdict()

@@ -7,13 +7,11 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from ..errors import OnError
-from ..state.folds import Fold, merged
-from ..state.store import StoreSpec
+from ..state.folds import merged
 from ..steps.step import TaskParts
 from .kinds import Sliding
-from .ports import Result
-from .step import WindowStep
+from .ports import Result, WindowKey
+from .step import ADDED, NO_VALUE, TOO_LATE, WindowSpec, WindowStep
 
 
 class SlidingWindows(WindowStep):
@@ -22,67 +20,66 @@ class SlidingWindows(WindowStep):
     A window that ends with a record at ``time_ms`` ends one millisecond later, since ends are exclusive.
     """
 
-    def __init__(
-        self, name: str, parts: TaskParts, spec: StoreSpec, fold: Fold, kind: Sliding, on_error: OnError | None
-    ) -> None:
-        super().__init__(name, parts, spec, fold, kind, on_error)
+    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Sliding) -> None:
+        super().__init__(name, parts, spec, kind)
         self._size_ms = kind.size_ms
         self._moments: defaultdict[Any, list[int]] = defaultdict(list)  # by key, in order
-        self._due: list[tuple[int, int, int, Any]] = []  # a heap of when, number, moment and key
+        self._due: list[tuple[int, bytes, int, int, Any]] = []  # a heap of when, encoded key, moment, number and key
         self._numbers = count()
         for time_ms, key in sorted(self._store, key=lambda moment: moment[0]):
             self._moments[key].append(time_ms)
             self._wait_for(time_ms, key)
 
-    def _wait_for(self, moment_ms: int, key: Any) -> None:
-        """Come back when the window that ends with a moment is over, and when nothing needs the moment any more."""
-        over_ms = moment_ms + 1 + self._grace_ms
-        if over_ms > self.time_ms:
-            heappush(self._due, (over_ms, next(self._numbers), moment_ms, key))
-        heappush(self._due, (over_ms + self._size_ms + self._keep_ms, next(self._numbers), moment_ms, key))
+    def _closes_ms(self, moment_ms: int) -> int:
+        return moment_ms + 1 + self._grace_ms
 
-    def _add(self, time_ms: int, key: Any, value: Any) -> bool:
-        if time_ms + 1 + self._grace_ms <= self.time_ms:
-            return False
+    def _wait_for(self, moment_ms: int, key: Any) -> None:
+        """Come back when the window that ends with a moment closes, and when nothing needs the moment any more."""
+        closes_ms, about = self._closes_ms(moment_ms), (self.order(key), moment_ms, next(self._numbers), key)
+        if closes_ms > self.time_ms:
+            heappush(self._due, (closes_ms, *about))
+        heappush(self._due, (closes_ms + self._size_ms + self._keep_ms, *about))
+
+    def _add(self, time_ms: int, key: Any, value: Any) -> int:
+        if self._closes_ms(time_ms) <= self.time_ms:
+            return TOO_LATE
         is_new = (time_ms, key) not in self._store
-        self._store[time_ms, key] = self._fold.add(self._store.get((time_ms, key)), value)
+        state = self._fold.add(self._store.get((time_ms, key)), value)
+        if state is None and value is None:
+            return NO_VALUE
+        self._store[time_ms, key] = state
         moments = self._moments[key]
         if is_new:
             insort(moments, time_ms)
             self._wait_for(time_ms, key)
-        for later in moments[bisect_left(moments, time_ms) :]:
-            if later >= time_ms + self._size_ms:
-                break
-            self._touched[later, key] = None
-        return True
+        for later in moments[bisect_left(moments, time_ms) : bisect_left(moments, time_ms + self._size_ms)]:
+            self._changed((later, key), later)
+        return ADDED
 
-    def _result(self, window: tuple[int, Any]) -> Result | None:
-        is_over = window[0] + 1 + self._grace_ms <= self.time_ms  # later windows may still need the moment
-        return None if is_over else self._combined(*window)
-
-    def _combined(self, moment_ms: int, key: Any) -> Result | None:
-        moments = self._moments.get(key, [])
-        begin_ms = moment_ms + 1 - self._size_ms
+    def _result(self, window: WindowKey) -> Result:
+        moment_ms, key = window
+        moments, begin_ms = self._moments[key], moment_ms + 1 - self._size_ms
         inside = moments[bisect_left(moments, begin_ms) : bisect_right(moments, moment_ms)]
-        if not inside or inside[-1] != moment_ms:
-            return None
         state = merged(self._fold, [self._store[each, key] for each in inside])
         return Result(key, self._fold.result(state), begin_ms, moment_ms + 1)
+
+    def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
+        return [(window, window[0]) for window in self._store if self._closes_ms(window[0]) > self.time_ms]
 
     @property
     def _next_end_ms(self) -> int | None:
         return self._due[0][0] - self._grace_ms if self._due else None
 
-    def _take_over(self) -> Iterable[Result]:
+    def _close_due(self) -> bool:
+        before = len(self._due)
         while self._due and self._due[0][0] <= self.time_ms:
-            due_ms, _, moment_ms, key = heappop(self._due)
-            if due_ms == moment_ms + 1 + self._grace_ms:
-                result = self._combined(moment_ms, key)
-                if result is not None:
-                    yield result
+            due_ms, _, moment_ms, _, key = heappop(self._due)
+            if due_ms == self._closes_ms(moment_ms):
+                self._close((moment_ms, key))
                 continue
             del self._store[moment_ms, key]
             moments = self._moments[key]
             moments.remove(moment_ms)
             if not moments:
                 del self._moments[key]
+        return len(self._due) < before

@@ -39,7 +39,8 @@ def results(world: World, topic: str) -> list[tuple[str, int, int, Any]]:
         for record in log[world._read.get(f"{topic}-{number}", 0) :]:
             window = dict(record.headers)
             start, end = (int(window[f"ottla.streams.{name}"] or 0) - BEGAN_MS for name in ("start", "end"))
-            assert record.timestamp_ms == end + BEGAN_MS - 1
+            time = record.timestamp_ms - BEGAN_MS
+            assert time == end - 1 if topic == "final" else start <= time < end or record.value is None
             key, value = world._plain(record)
             found.append((key, start, end, value))
     return found
@@ -93,7 +94,7 @@ def session_model(events: list[Event], gap: int) -> Found:
         own = sorted((time, value) for time, each, value in events if each == key)
         groups: list[list[tuple[int, int]]] = []
         for event in own:
-            if groups and event[0] < groups[-1][-1][0] + gap:
+            if groups and event[0] <= groups[-1][-1][0] + gap:
                 groups[-1].append(event)
             else:
                 groups.append([event])
