@@ -3,7 +3,7 @@
 An application describes what happens to records; any number of workers run it. See docs/streams.md.
 """
 
-from .aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum
+from .aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum, Top
 from .app import App
 from .errors import Retry, StepFailed
 from .joins.table import Table
@@ -29,6 +29,7 @@ __all__ = [
     "Stream",
     "Sum",
     "Table",
+    "Top",
     "Window",
     "calendar",
     "hopping",

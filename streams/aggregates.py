@@ -4,7 +4,7 @@ Each takes a field of the values, or a function of a value: ``Sum("amount")``, `
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -203,6 +203,42 @@ class Collect(Aggregate):
     def unpacked(self, packed: list[Any]) -> tuple[Any, ...]:
         """See Aggregate.unpacked."""
         return tuple(packed)
+
+
+class Top(Aggregate):
+    """The ``n`` largest values as a list, the largest first: ``Top(3, "price")``, or whole values ``by="price"``.
+
+    Of equal ones, that which came first stays first. With ``ties``, all that equal the last one are kept.
+    """
+
+    initial = ()
+
+    def __init__(self, n: int, field: Field = None, *, by: Field = None, ties: bool = False) -> None:
+        super().__init__(field)
+        if type(n) is not int or n < 1:
+            raise ConfigError(f"n is {n!r:.100}.", hint="Give a number from 1.")
+        self._n = n
+        self._by = None if by is None else Last(by)
+        self._ties = ties
+
+    def largest(self, ranked: Sequence[tuple[Any, Any]]) -> tuple[tuple[Any, Any], ...]:
+        """Return those pairs of rank and value that the figure keeps."""
+        found = sorted(ranked, key=lambda pair: pair[0], reverse=True)  # keeps the order of equal ones
+        tied = [pair for pair in found[self._n :] if pair[0] == found[self._n - 1][0]] if self._ties else []
+        return (*found[: self._n], *tied)
+
+    def add(self, state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
+        """See Aggregate.add."""
+        found = self.of(value)
+        return self.largest((*state, (found if self._by is None else self._by.of(value), found)))
+
+    def merge(self, state: tuple[Any, ...], other: tuple[Any, ...]) -> tuple[Any, ...]:
+        """See Aggregate.merge."""
+        return self.largest((*state, *other))
+
+    def result(self, state: tuple[Any, ...]) -> list[Any]:
+        """See Aggregate.result."""
+        return [value for _, value in state]
 
 
 def calculating(figures: Mapping[str, Aggregate]) -> Fold:

@@ -9,6 +9,7 @@ from ottla.client.serializers import FunctionCodec
 
 from .graph import PASSAGE, Graph, Node, Source
 from .options import Options, step_maker, step_name
+from .state.folds import Fold
 from .state.store import StoreSpec
 from .steps.operations import MAP, Operation
 from .steps.plain import PlainStep
@@ -35,6 +36,21 @@ class Types(NamedTuple):
     topic: str | None = None
     key: Codec[Any] | None = UNKNOWN
     value: Codec[Any] | None = UNKNOWN
+
+
+class Inferred(NamedTuple):
+    """The codec of the results of a fold. The program has not given it as the type of a stream."""
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+
+def inferred(fold: Fold) -> Any:
+    """Return the codec of a fold's results, so that stores behind it need no type."""
+    if fold.name.startswith("agg "):
+        return UNKNOWN
+    codec = fold.codec or BYTES
+    return Inferred(codec.encode, codec.decode)
 
 
 class Building:

@@ -9,7 +9,7 @@ from ottla.client.durations import Duration
 from ottla.client.serializers import codec_for
 
 from .aggregates import Aggregate, calculating
-from .building import UNKNOWN, Building, Types
+from .building import UNKNOWN, Building, Types, inferred
 from .durations import duration_ms
 from .errors import OnError
 from .graph import Node
@@ -24,7 +24,7 @@ from .state.timers import TIMERS, ShownTimers, TimedProcess, timer_codecs
 from .steps.operations import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, Function
 from .steps.step import Junction
 from .topic_codecs import TopicKind, codec_of_topic
-from .windows.description import Windowed
+from .windows.description import Windowed, with_one_key
 from .windows.kinds import Kind
 
 K = TypeVar("K")
@@ -142,7 +142,8 @@ class Stream(Building, Generic[K, V]):
         other: "Stream[K, U]",
         function: Callable[[V, U], W],
         *,
-        within: Duration,
+        within: Duration | None = None,
+        window: Kind | None = None,
         grace: Duration = 0,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -152,7 +153,8 @@ class Stream(Building, Generic[K, V]):
         """Combine each value with its partner in a table, or with those in another stream that are close in time.
 
         A table has the partner of the same key, as it was at the record's time. If the table is everywhere, ``on``
-        returns the partner's key. A stream's partners have the same key, and a time at most ``within`` away.
+        returns the partner's key. A stream's partners have the same key, and a time at most ``within`` away, which
+        may be "forever", or in the same tumbling or calendar ``window``. Records without a value are dropped.
 
         ``name`` names the topics and stores of the join. It is only needed if the keys were changed before.
         """
@@ -175,7 +177,8 @@ class Stream(Building, Generic[K, V]):
         other: "Stream[K, U]",
         function: Callable[[V, U | None], W],
         *,
-        within: Duration,
+        within: Duration | None = None,
+        window: Kind | None = None,
         grace: Duration = 0,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -193,7 +196,8 @@ class Stream(Building, Generic[K, V]):
         other: "Stream[K, U]",
         function: Callable[[V | None, U | None], W],
         *,
-        within: Duration,
+        within: Duration | None = None,
+        window: Kind | None = None,
         grace: Duration = 0,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -201,11 +205,19 @@ class Stream(Building, Generic[K, V]):
         """Do the same as ``left_join``, but keep the values of both streams."""
         if isinstance(other, Table):  # type: ignore[unreachable]  # a program without type checks may give one
             raise ConfigError("a table cannot have rows without a record.", hint="Use left_join.")
-        return join(self, other, function, (True, True), JoinOptions(None, within, grace, name, on_error))
+        return join(self, other, function, (True, True), JoinOptions(None, within, grace, name, on_error, window))
 
-    def table(self, store: str, *, history: Duration | None = None) -> Table[K, V]:
-        """Keep the newest value of each key in ``store``, as a table for other streams. See App.table."""
-        return keep_table(self, store, 0 if history is None else duration_ms("history", history))
+    def table(
+        self, store: str, *, history: Duration | None = None, value: type[V] | Codec[V] | None = None
+    ) -> Table[K, V]:
+        """Keep the newest value of each key in ``store``, as a table for other streams. See App.table.
+
+        ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
+        """
+        types = self._types if value is None else self._types._replace(value=codec_for(value, "value"))
+        return keep_table(
+            self._behind(self._node, types), store, 0 if history is None else duration_ms("history", history)
+        )
 
     def merge(self, *others: "Stream[K, V]") -> "Stream[K, V]":
         """Return one stream with the records of this one and the others."""
@@ -267,12 +279,19 @@ class Stream(Building, Generic[K, V]):
         """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``."""
         return Windowed(self, kind)
 
+    def window_all(self, kind: Kind, *, value: type[V] | Codec[V] | None = None) -> Windowed[str, V]:
+        """Collect the records of all keys in windows, in one task. Results and queries have the key "all".
+
+        ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
+        """
+        return Windowed(with_one_key(self, self._types.value if value is None else codec_for(value, "value")), kind)
+
     def _folded(self, name: str, fold: Fold, options: Options, *, without_values: bool = False) -> "Stream[K, Any]":
         on_error = on_error_with_store("a step with a store", fold.add, options)
         spec = self._graph.add_store(name, self._key_codec(name), fold.codec, result=fold.result, meaning=fold.name)
         placed = self._placed((spec,), without_values=without_values)
         make = partial(FoldStep, spec=spec, fold=fold, on_error=on_error)
-        return placed._with(options.get("name", f"store {name}"), make, placed._types._replace(value=UNKNOWN))
+        return placed._with(options.get("name", f"store {name}"), make, placed._types._replace(value=inferred(fold)))
 
 
 def _join_options(given: dict[str, Any]) -> JoinOptions:

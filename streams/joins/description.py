@@ -9,12 +9,13 @@ from ottla.client.durations import Duration
 
 from ..building import UNKNOWN, Types, stream_of
 from ..durations import duration_ms, duration_or_zero_ms
-from ..errors import OnError
+from ..errors import OnError, check_on_error
 from ..graph import Node
 from ..windows.codecs import after_numbers
+from ..windows.kinds import Calendar, Fixed, Kind
 from .steps import LookUpStep
 from .streams import JoinSpec, StreamJoinStep, StreamSide, waiting_codec
-from .table import Table, check_partner
+from .table import VERSIONS, Table, check_partner
 
 if TYPE_CHECKING:
     from ..stream import Stream
@@ -28,6 +29,7 @@ class JoinOptions(NamedTuple):
     grace: Duration
     name: str | None
     on_error: OnError | None
+    window: Kind | None = None
 
 
 def join(
@@ -43,9 +45,12 @@ def join(
     """
     if not callable(function):
         raise ConfigError(f"join got {function!r:.100}, which is not a function of two values.")
+    if given.on_error is not None:
+        check_on_error(given.on_error)
     if isinstance(other, Table):
-        if given.within is not None:
-            raise ConfigError("within is for two streams; a table has a value for each time.", hint="Leave it out.")
+        if given.within is not None or given.window is not None:
+            option = "window" if given.within is None else "within"
+            raise ConfigError(f"{option} is for two streams; a table has a value for each time.", hint="Leave it out.")
         return _with_table(stream, other, function, keeps[0], given)
     return _with_stream(stream, other, function, keeps, given)
 
@@ -55,7 +60,13 @@ def _with_table(
 ) -> "Stream[Any, Any]":
     check_partner(stream._graph, table, given.on)
     make = partial(
-        LookUpStep, view=table.view, function=function, on=given.on, keeps_all=keeps_all, on_error=given.on_error
+        LookUpStep,
+        view=table.view,
+        versioned=[spec for spec in table.specs if spec.meaning == VERSIONS],
+        function=function,
+        on=given.on,
+        keeps_all=keeps_all,
+        on_error=given.on_error,
     )
     name = given.name or f"join {table.name}"
     if table.node is None:
@@ -73,8 +84,7 @@ def _with_stream(
         raise ConfigError(f"{right!r:.100} is no stream or table of this application.")
     if given.on is not None:
         raise ConfigError("on is for tables that are everywhere.", hint="Use key_by before the join of two streams.")
-    if given.within is None:
-        raise ConfigError("two streams need within, the largest distance in time.", hint='Add within="10m".')
+    reach, grace_ms = _reach(given, keeps)
     topics = left._types.topic, right._types.topic
     name = given.name or (f"{topics[0]}-{topics[1]}" if all(topics) else None)
     what = "join of two streams"
@@ -89,13 +99,35 @@ def _with_stream(
         stores.append(spec)
     graph.join(str(placed[0]._types.topic), str(placed[1]._types.topic))
     graph.follows_time = True
-    within_ms, grace_ms = duration_ms("within", given.within), duration_or_zero_ms("grace", given.grace)
-    spec = JoinSpec(function, (stores[0], stores[1]), keeps, within_ms, grace_ms, given.on_error)
+    spec = JoinSpec(function, (stores[0], stores[1]), placed[0]._types.key, keeps, reach, grace_ms, given.on_error)
     node = Node(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
     for number, stream in enumerate(placed):
         entry = Node(graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node])
         stream._node.outputs.append(entry)
     return stream_of(graph, node, Types(placed[0]._types.topic, placed[0]._types.key))
+
+
+def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | Fixed | Calendar | None, int]:
+    """Return which records of two streams are partners, as JoinSpec has it, and the grace. Raises ConfigError."""
+    window, grace_ms = given.window, duration_or_zero_ms("grace", given.grace)
+    if window is not None:
+        if given.within is not None:
+            raise ConfigError("a join has both within and window.", hint="Leave out one of them.")
+        if not isinstance(window, Calendar | Fixed) or (isinstance(window, Fixed) and window.every_ms < window.size_ms):
+            raise ConfigError("a join needs tumbling or calendar windows.", hint='Write window=tumbling("1m").')
+        return window, max(grace_ms, window.grace_ms)
+    if given.within is None:
+        raise ConfigError(
+            "two streams need within, the largest distance in time, or a window.",
+            hint='Add within="10m", window=tumbling("1m"), or within="forever" to keep all records.',
+        )
+    if given.within != "forever":
+        return duration_ms("within", given.within), grace_ms
+    if any(keeps):
+        raise ConfigError(
+            'with within="forever", no record is ever known to stay without a partner.', hint="Use join, or a duration."
+        )
+    return None, grace_ms
 
 
 def _placed(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[Any, Any]":

@@ -1,6 +1,6 @@
 """Steps that keep tables, and look up values in them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
@@ -11,43 +11,62 @@ from ..state.store import StoreSpec
 from ..steps.operations import FLAT_MAP, MAP
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
-from .everywhere import WholeTable
-from .views import Joined, Newest, Versions, View
+from ..windows.codecs import key_order
+from .views import END_OF_TIME, Joined, Mapped, Newest, VersionExpired, Versions, View, horizon_of
+
+UNSURE: Any = object()
+"""The value before a change if it is not known, for example because a function fails for it. It equals no value."""
 
 
 class Change(NamedTuple):
-    """The value of a key in a table before and after a record. None means that there is none."""
+    """The value of a key in a table before and after a record. None means that there is none.
+
+    ``is_newest`` is False for a record of a table with history whose key already has a later version.
+    """
 
     before: Any
     after: Any
+    is_newest: bool = True
+
+    def through(self, function: Callable[[Any], Any]) -> "Change":
+        """Return the change of what a function makes of the values. Raises its errors for the new value only."""
+        after = function(self.after)
+        try:
+            before = UNSURE if self.before is UNSURE else function(self.before)
+        except Exception:  # ``on_error`` has handled it when that value was new
+            before = UNSURE
+        return Change(before, after, self.is_newest)
+
+
+def with_values(step: Step, rows: Rows) -> Rows:
+    """Return the rows that have a value, and count the others. As in Kafka Streams, they take no part in joins."""
+    has_value = [value is not None for value in rows.values]
+    if all(has_value):
+        return rows
+    step.dropped("no_value", has_value.count(False), rows.origin(has_value.index(False)))
+    return rows.only(has_value)
+
+
+def newest_changes(rows: Rows) -> Rows:
+    """Return the changes that give their keys a new present value."""
+    return rows.only([change.is_newest for change in rows.values])
 
 
 class TableStep(PlainStep):
-    """Keeps the newest value of each key, or all values of the last ``history_ms``. Passes on changes."""
+    """Keeps the newest value of each key. Passes on changes."""
 
-    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec, history_ms: int) -> None:
+    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec) -> None:
         super().__init__(name, parts, MAP, self._update)
-        self._history_ms = history_ms
         self._store = parts.store(spec)
-        self._view = Versions(self._store, self._horizon_ms) if history_ms else Newest(self._store)
-        self._gone: list[tuple[int, int, Any]] = []  # a heap of when, number and key of removed values
-        self._numbers = count()
-        if history_ms:
-            for key, versions in self._store.items():
-                if versions[-1][1] is None:
-                    heappush(self._gone, (versions[-1][0], next(self._numbers), key))
-
-    def _horizon_ms(self) -> int:
-        return self.time_ms - self._history_ms
 
     def _update(self, row: tuple[Any, Any, int]) -> Change:
-        key, value, time_ms = row
-        if key is None:
+        if row[0] is None:
             raise MissingKey("a record without a key has no place in a table")
-        before = self._view.get(key, time_ms)
-        self._view.put(key, value, time_ms)
-        if value is None and self._history_ms:
-            heappush(self._gone, (time_ms, next(self._numbers), key))
+        return self._put(*row)
+
+    def _put(self, key: Any, value: Any, time_ms: int) -> Change:
+        before = self._store.get(key)
+        Newest(self._store).put(key, value, time_ms)
         return Change(before, value)
 
     def feed(self, rows: Rows) -> None:
@@ -56,31 +75,80 @@ class TableStep(PlainStep):
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
         self.pass_on(rows._replace(values=results))
 
+
+class VersionedTableStep(TableStep):
+    """Keeps all values of each key since the horizon, which is at least ``history_ms`` ago."""
+
+    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec, history_ms: int) -> None:
+        super().__init__(name, parts, spec)
+        self._horizon = horizon_of(parts, spec)
+        self._horizon.delays.append((self, history_ms))
+        self._view = Versions(self._store, self._horizon)
+        self._gone: list[tuple[int, int, Any]] = []  # a heap of when, number and key of removed values
+        self._numbers = count()
+        for key, versions in self._store.items():
+            if versions[-1][1] is None:
+                heappush(self._gone, (versions[-1][0], next(self._numbers), key))
+
+    def _put(self, key: Any, value: Any, time_ms: int) -> Change:
+        is_newest = self._view.is_newest(key, time_ms)
+        before = self._view.get(key, END_OF_TIME) if is_newest else UNSURE
+        self._view.put(key, value, time_ms)
+        if value is None:
+            heappush(self._gone, (time_ms, next(self._numbers), key))
+        return Change(before, value, is_newest)
+
     def on_time(self) -> None:
         """See Step.on_time."""
-        while self._gone and self._gone[0][0] <= self._horizon_ms():
-            assert isinstance(self._view, Versions)
+        while self._gone and self._gone[0][0] <= self._horizon.time_ms:
             self._view.forget(heappop(self._gone)[2])
 
 
+class TableMapStep(PlainStep):
+    """Passes on the changes of a table that is filtered or mapped, except those of keys that stay without a value."""
+
+    def __init__(
+        self, name: str, parts: TaskParts, view: Callable[[TaskParts], Mapped], on_error: OnError | None
+    ) -> None:
+        function = view(parts).of
+        super().__init__(name, parts, MAP, lambda change: change.through(function), on_error)
+
+    def feed(self, rows: Rows) -> None:
+        """See Step.feed."""
+        self._counts.records += len(rows.values)
+        results, rows = self._results(rows.values, rows)
+        kept = [change.before is not None or change.after is not None for change in results]
+        self.pass_on(rows._replace(values=results).only(kept))
+
+
 class LookUpStep(PlainStep):
-    """Combines each row with its partner in a table."""
+    """Combines each row with its partner in a table. ``versioned`` are the stores with history behind that table."""
 
     def __init__(
         self,
         name: str,
         parts: TaskParts,
         view: Callable[[TaskParts], View],
+        versioned: Sequence[StoreSpec],
         function: Callable[[Any, Any], Any],
         on: Callable[[Any], Any] | None,
         keeps_all: bool,
         on_error: OnError | None,
     ) -> None:
         table = view(parts)
+        for spec in versioned:
+            horizon_of(parts, spec).delays.append((self, 0))
 
-        def combined(row: tuple[Any, Any, int]) -> list[Any]:
+        def combined(row: tuple[Any, Any, int]) -> list[Any] | str:
+            """Return the results of a row, or the reason for which it is dropped."""
             key, value, time_ms = row
-            other = table.get(key if on is None else on(value), time_ms)
+            key = key if on is None else on(value)
+            if key is None and not keeps_all:
+                return "no_key"
+            try:
+                other = table.get(key, time_ms)
+            except VersionExpired:
+                return "late"
             return [] if other is None and not keeps_all else [function(value, other)]
 
         super().__init__(name, parts, FLAT_MAP._replace(finish=None), combined, on_error)
@@ -88,7 +156,13 @@ class LookUpStep(PlainStep):
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
         self._counts.records += len(rows.values)
+        rows = with_values(self, rows)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
+        for place, result in enumerate(results):
+            if isinstance(result, str):
+                detail = "it is older than the history of the table" if result == "late" else ""
+                self.dropped(result, 1, rows.origin(place), detail)
+                results[place] = []
         self.pass_on(self._operation.combine(results, rows))
 
 
@@ -107,21 +181,30 @@ class Side(Step):
 
 
 class TableJoinStep(PlainStep):
-    """Passes on how a join of two tables changes with each of them. The keys are the same in both."""
+    """Passes on how the join of the newest values of two tables changes. The keys are the same in both.
 
-    def __init__(self, name: str, parts: TaskParts, view: Callable[[TaskParts], Joined]) -> None:
-        super().__init__(name, parts, MAP, self._first_changed)
+    With ``share_a_store``, one record may change both tables at once, so the joined value before it is not known.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        parts: TaskParts,
+        view: Callable[[TaskParts], Joined],
+        share_a_store: bool,
+        on_error: OnError | None,
+    ) -> None:
+        super().__init__(name, parts, MAP, self._first_changed, on_error)
         self._view = view(parts)
+        self._share_a_store = share_a_store
 
-    def _first_changed(self, row: tuple[Any, Change, int]) -> Change:
-        key, change, time_ms = row
-        other = self._view.other.get(key, time_ms)
-        return Change(*(self._view.combined(value, other) for value in change))
+    def _first_changed(self, row: tuple[Any, Change]) -> Change:
+        other = self._view.other.get(row[0], END_OF_TIME)
+        return row[1].through(lambda value: self._view.combined(value, other))
 
-    def _other_changed(self, row: tuple[Any, Change, int]) -> Change:
-        key, change, time_ms = row
-        value = self._view.first.get(key, time_ms)
-        return Change(*(self._view.combined(value, other) for other in change))
+    def _other_changed(self, row: tuple[Any, Change]) -> Change:
+        value = self._view.first.get(row[0], END_OF_TIME)
+        return row[1].through(lambda other: self._view.combined(value, other))
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -131,57 +214,73 @@ class TableJoinStep(PlainStep):
         """Handle changes of one table."""
         self._counts.records += len(rows.values)
         self._function = self._first_changed if is_first else self._other_changed
-        results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
-        rows = rows._replace(values=results)
-        self.pass_on(rows.only([change.before != change.after for change in results]))
+        rows = newest_changes(rows)
+        changes = [Change(UNSURE, change.after) for change in rows.values] if self._share_a_store else rows.values
+        results, rows = self._results(list(zip(rows.keys, changes, strict=True)), rows)
+        self.pass_on(rows._replace(values=results).only([change.before != change.after for change in results]))
 
 
 class ForeignKeyStep(PlainStep):
-    """Passes on how the join of a table with a whole one changes, whichever of them changes.
+    """Passes on how the join of a table with the whole table of the topic ``whole`` changes, whichever of them changes.
 
     The store has the partner's value of each key as it was joined last. So nothing is missed or repeated, even if the
     whole table has changed while no worker ran.
     """
 
     def __init__(
-        self, name: str, parts: TaskParts, view: Callable[[TaskParts], Joined], first: StoreSpec, partners: StoreSpec
+        self,
+        name: str,
+        parts: TaskParts,
+        view: Callable[[TaskParts], Joined],
+        whole: str,
+        first: StoreSpec,
+        partners: StoreSpec,
+        on_error: OnError | None,
     ) -> None:
-        super().__init__(name, parts, MAP, self._changed)
+        super().__init__(name, parts, MAP, self._changed, on_error)
         self._view = view(parts)
-        assert isinstance(self._view.other, WholeTable)
-        self._whole = self._view.other
+        self._whole = parts.whole[whole]
         self._first = parts.store(first)
         self._partners = parts.store(partners)
         self._seen = -1  # the number of the whole table's last change that was handled
 
-    def _changed(self, row: tuple[Any, Change, int]) -> Change:
-        key, (before, after), time_ms = row
+    def _changed(self, row: tuple[Any, Change]) -> Change:
+        key, change = row
         old = self._partners.get(key)
-        new = None if after is None else self._view.partner(key, after, time_ms)
-        change = Change(self._view.combined(before, old), self._view.combined(after, new))
+        new = None if change.after is None else self._view.partner(key, change.after, END_OF_TIME)
+        after = self._view.combined(change.after, new)
+        before = Change(change.before, None).through(lambda value: self._view.combined(value, old)).before
         if old != new:
-            Newest(self._partners).put(key, new, time_ms)
-        return change
+            Newest(self._partners).put(key, new, END_OF_TIME)
+        return Change(before, after)
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
         self._counts.records += len(rows.values)
-        results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
-        rows = rows._replace(values=results)
-        self.pass_on(rows.only([change.before != change.after for change in results]))
+        rows = newest_changes(rows)
+        results, rows = self._results(list(zip(rows.keys, rows.values, strict=True)), rows)
+        self.pass_on(rows._replace(values=results).only([change.before != change.after for change in results]))
 
     def tick(self) -> None:
         """See Step.tick. Looks for changes of the whole table."""
-        number, now_ms = self._whole.number, self._parts.now_ms()
-        if number == self._seen:
+        if self._whole.number == self._seen:
             return
-        changed, on = set(self._whole.changed_since(self._seen)), self._view.on
-        assert on is not None
-        values = ((key, self._view.first.get(key, now_ms)) for key in list(self._first))
-        found = [(key, value) for key, value in values if value is not None]
-        if self._seen >= 0:
-            found = [(key, value) for key, value in found if on(value) in changed]
-        self._seen = number
+        changed = None if self._seen < 0 else set(self._whole.changed_since(self._seen))
+        self._seen = self._whole.number
+        found = {key: value for key in list(self._first) if (value := self._if_affected(key, changed)) is not None}
         if found:
-            keys, changes = [key for key, _ in found], [Change(value, value) for _, value in found]
-            self.feed(made_rows(self.name, keys, changes, [now_ms] * len(keys), [()] * len(keys)))
+            keys = sorted(found, key=key_order(self._first.spec.key))
+            changes = [Change(found[key], found[key]) for key in keys]
+            self.feed(made_rows(self.name, keys, changes, [self._parts.now_ms()] * len(keys), [()] * len(keys)))
+
+    def _if_affected(self, key: Any, changed: set[Any] | None) -> Any:
+        """Return the value of a key if its partner may be among the changed keys of the whole table, or None."""
+        on = self._view.on
+        try:
+            value = self._view.first.get(key, END_OF_TIME)
+            if value is None:
+                return None
+            partner = key if on is None else on(value)
+            return value if changed is None or partner in changed else None
+        except Exception:  # ``on_error`` has handled it when the value was new
+            return None

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
@@ -14,22 +14,40 @@ from ottla.client.serializers import FunctionCodec
 
 from ..errors import MissingKey, OnError
 from ..event_time import IDLE
-from ..rows import Record, Rows, made_rows
+from ..rows import END, START, Headers, Origin, Record, Rows, Window, made_rows
 from ..state.store import Store, StoreSpec
 from ..steps.operations import PROCESS
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
+from ..windows.codecs import key_order
+from ..windows.kinds import Calendar, Fixed
+from .steps import with_values
+from .views import END_OF_TIME
 
 
 class JoinSpec(NamedTuple):
-    """The description of a join. ``keeps`` says for each side whether its records count without a partner, too."""
+    """The description of a join. ``keeps`` says for each side whether its records count without a partner, too.
+
+    ``reach`` is the largest distance of two partners in milliseconds, or the windows that they must share, or None if
+    any two records of a key are partners. ``key`` is the codec of the keys.
+    """
 
     function: Callable[[Any, Any], Any]
     stores: tuple[StoreSpec, StoreSpec]
+    key: Codec[Any] | None
     keeps: tuple[bool, bool]
-    within_ms: int
+    reach: int | Fixed | Calendar | None
     grace_ms: int
     on_error: OnError | None
+
+    def span(self, time_ms: int) -> tuple[int, int]:
+        """Return the first time of a record's partners, and the first time behind them."""
+        if self.reach is None:
+            return 0, END_OF_TIME
+        if isinstance(self.reach, int):
+            return time_ms - self.reach, time_ms + self.reach + 1
+        start_ms = self.reach.starts_of(time_ms)[0]
+        return start_ms, self.reach.end_of(start_ms)
 
 
 class Waiting(NamedTuple):
@@ -55,10 +73,10 @@ class Buffer:
             insort(self._moments[key], time_ms)
         self.store[time_ms, key] = (*before, Waiting(value, is_matched))
 
-    def near(self, time_ms: int, key: Any, within_ms: int) -> list[int]:
-        """Return the moments of a key that are at most ``within_ms`` away."""
+    def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
+        """Return the moments of a key from one time up to, but without, another one."""
         moments = self._moments.get(key, [])
-        return moments[bisect_left(moments, time_ms - within_ms) : bisect_left(moments, time_ms + within_ms + 1)]
+        return moments[bisect_left(moments, begin_ms) : bisect_left(moments, end_ms)]
 
     def match(self, time_ms: int, key: Any) -> None:
         """Note that the records of a moment have found a partner."""
@@ -93,16 +111,20 @@ class StreamSide(Step):
 class StreamJoinStep(PlainStep):
     """Joins the records of two streams. A result has the later of the two times.
 
-    Once event time has passed all possible partners of a record, and the grace, the record is forgotten. If it had no
-    partner and its side keeps such records, its result comes then.
+    Once the watermark has passed all possible partners of a record, and the grace, the record is forgotten. If it had
+    no partner and its side keeps such records, its result comes then: in the order of times, encoded keys and sides.
+    A record is late if a partner may already be forgotten. It is counted, and still joined with those that are left.
     """
 
     def __init__(self, name: str, parts: TaskParts, spec: JoinSpec) -> None:
         super().__init__(name, parts, PROCESS, bytes, spec.on_error)
         self._spec = spec
+        self._has_windows = isinstance(spec.reach, Fixed | Calendar)
+        self._order = key_order(spec.key)
         self._buffers = [Buffer(parts.store(store)) for store in spec.stores]
         self._side = 0
-        self._due: list[tuple[int, int, int, Any, int]] = []  # a heap of when, number, moment, key and side
+        # A heap of when, moment, encoded key, side, number and key.
+        self._due: list[tuple[int, int, bytes, int, int, Any]] = []
         self._numbers = count()
         for side, buffer in enumerate(self._buffers):
             for time_ms, key in buffer.store:
@@ -110,10 +132,12 @@ class StreamJoinStep(PlainStep):
         self.time_ms = parts.times.get(spec.stores[0].name, self.time_ms)
 
     def _wait_for(self, time_ms: int, key: Any, side: int) -> None:
-        heappush(self._due, (self._end_of(time_ms), next(self._numbers), time_ms, key, side))
+        if self._spec.reach is not None:
+            heappush(self._due, (self._end_of(time_ms), time_ms, self._order(key), side, next(self._numbers), key))
 
     def _end_of(self, time_ms: int) -> int:
-        return time_ms + self._spec.within_ms + self._spec.grace_ms + 1
+        """Return the watermark at which a record of this time is forgotten."""
+        return self._spec.span(time_ms)[1] + self._spec.grace_ms
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -124,9 +148,7 @@ class StreamJoinStep(PlainStep):
         self._counts.records += len(rows.values)
         self._side, self._function = side, self._joined
         self._parts.times[self._spec.stores[0].name] = self.time_ms
-        self._call(rows)
-
-    def _call(self, rows: Rows) -> None:
+        rows = with_values(self, rows)
         results, rows = self._results(rows.records(), rows)
         self.pass_on(self._operation.combine(results, rows))
 
@@ -135,26 +157,35 @@ class StreamJoinStep(PlainStep):
         key, value, time_ms = record[:3]
         if key is None:
             raise MissingKey("a record without a key has no partner")
-        spec, own, other = self._spec, self._buffers[self._side], self._buffers[1 - self._side]
-        near = other.near(time_ms, key, spec.within_ms)
+        spec, side = self._spec, self._side
+        own, other = self._buffers[side], self._buffers[1 - side]
+        begin_ms, end_ms = spec.span(time_ms)
+        is_kept = end_ms + spec.grace_ms > self.time_ms
+        if self._has_windows:
+            record = record._replace(headers=_in_window(record.headers, begin_ms, end_ms))
+        near = other.between(key, begin_ms, end_ms)
         found = [
-            record._replace(value=self._combined(value, waiting.value), timestamp_ms=max(time_ms, moment))
+            record._replace(value=self._combined(side, value, waiting.value), timestamp_ms=max(time_ms, moment))
             for moment in near
             for waiting in other.store[moment, key]
+            if waiting.value is not None  # older releases kept records without a value
         ]
-        for moment in near:
-            other.match(moment, key)
-        if self._end_of(time_ms) > self.time_ms:
+        if is_kept:
             is_new = (time_ms, key) not in own.store
             own.add(time_ms, key, value, is_matched=bool(found))
             if is_new:
-                self._wait_for(time_ms, key, self._side)
-        elif not found and spec.keeps[self._side]:
-            found.append(record._replace(value=self._combined(value, None)))
+                self._wait_for(time_ms, key, side)
+        elif not found and spec.keeps[side] and not self._has_windows:
+            found.append(record._replace(value=self._combined(side, value, None)))
+        for moment in near:
+            other.match(moment, key)
+        if self._end_of(begin_ms) <= self.time_ms:
+            origin = Origin(record.topic, record.partition, record.offset, time_ms, key, value, record.headers)
+            self.dropped("late", 1, origin, "some of its partners may be forgotten")
         return found
 
-    def _combined(self, value: Any, other: Any) -> Any:
-        return self._spec.function(value, other) if self._side == 0 else self._spec.function(other, value)
+    def _combined(self, side: int, value: Any, other: Any) -> Any:
+        return self._spec.function(value, other) if side == 0 else self._spec.function(other, value)
 
     @property
     def due_ms(self) -> int | None:
@@ -162,33 +193,32 @@ class StreamJoinStep(PlainStep):
         return self._due[0][0] + self._parts.idle_ms if self._due else None
 
     def on_time(self) -> None:
-        """See Step.on_time."""
-        for side, alone in self._take_alone():
-            self._side, self._function = side, self._without_partner
-            keys, values, times = zip(*alone, strict=True)
-            self._call(made_rows(self.name, keys, values, times, [()] * len(keys)))
-
-    def _without_partner(self, record: Record[Any, Any]) -> list[Any]:
-        return [self._combined(record.value, None)]
-
-    def _take_alone(self) -> Iterator[tuple[int, list[tuple[Any, Any, int]]]]:
-        """Forget what can find no partner any more. Returns by side the records that count alone."""
-        alone: tuple[list[tuple[Any, Any, int]], ...] = [], []
-        is_changed = False
+        """Forget what can find no partner any more, and pass on the records that count alone."""
+        alone: list[tuple[Any, Any, int, Headers, int]] = []
         while self._due and self._due[0][0] <= self.time_ms:
-            _, _, time_ms, key, side = heappop(self._due)
-            is_changed = True
-            for waiting in self._buffers[side].remove(time_ms, key):
-                if self._spec.keeps[side] and not waiting.is_matched:
-                    alone[side].append((key, waiting.value, time_ms))
-        if is_changed:
+            _, time_ms, _, side, _, key = heappop(self._due)
             self._parts.times[self._spec.stores[0].name] = self.time_ms
-        return ((side, records) for side, records in enumerate(alone) if records)
+            for waiting in self._buffers[side].remove(time_ms, key):
+                if self._spec.keeps[side] and not waiting.is_matched and waiting.value is not None:
+                    headers = Window(*self._spec.span(time_ms)).headers if self._has_windows else ()
+                    alone.append((key, waiting.value, time_ms, headers, side))
+        if alone:
+            keys, values, times, all_headers, sides = zip(*alone, strict=True)
+            self._function = lambda row: self._combined(row[0], row[1], None)
+            rows = made_rows(self.name, keys, values, times, all_headers)
+            results, rows = self._results(list(zip(sides, values, strict=True)), rows)
+            self.pass_on(rows._replace(values=results))
 
     def pass_time(self, time_ms: int) -> None:
-        """See Step.pass_time. Results without a partner are as old as the join waits."""
-        waits_ms = self._spec.within_ms + self._spec.grace_ms + 1 if any(self._spec.keeps) else 0
-        super().pass_time(time_ms if time_ms == IDLE else max(-1, time_ms - waits_ms))
+        """See Step.pass_time. Pairs may be as old as the grace allows, and other results as the oldest record here."""
+        if time_ms != IDLE:
+            time_ms -= self._spec.grace_ms
+            time_ms = max(-1, self._spec.span(time_ms)[0] if any(self._spec.keeps) and time_ms >= 0 else time_ms)
+        super().pass_time(time_ms)
+
+
+def _in_window(headers: Headers, start_ms: int, end_ms: int) -> Headers:
+    return (*(header for header in headers if header[0] not in (START, END)), *Window(start_ms, end_ms).headers)
 
 
 def waiting_codec(codec: Codec[Any] | None) -> Codec[Any]:

@@ -2,34 +2,42 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ottla.client import Codec, ConfigError
+from ottla.client.serializers import codec_for
 
 from ..building import UNKNOWN, Types, stream_of
+from ..errors import OnError, check_on_error
 from ..graph import Graph, Node
+from ..options import Options, on_error_with_store, step_name
 from ..state.store import StoreSpec
-from ..steps.operations import MAP
+from ..steps.operations import FILTER, FLAT_MAP, MAP, Operation
 from ..steps.plain import PlainStep
-from ..steps.step import TaskParts
+from ..steps.step import Step, TaskParts
 from ..topic_codecs import without_schema
 from .everywhere import WholeSpec
-from .steps import ForeignKeyStep, Side, TableJoinStep, TableStep
-from .views import Joined, Newest, Versions, View, versions_codec
+from .steps import ForeignKeyStep, Side, TableJoinStep, TableMapStep, TableStep, VersionedTableStep
+from .views import Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
 
 if TYPE_CHECKING:
     from ..stream import Stream
+    from .grouping import GroupedTable
 
 K = TypeVar("K")
 V = TypeVar("V")
+L = TypeVar("L")
 U = TypeVar("U")
 W = TypeVar("W")
+VERSIONS = "versions"
+"""The meaning of a store with the history of a table."""
 
 
 class Table(Generic[K, V]):
-    """The newest value of each key of a topic, or of a join of tables. Streams can look up values in it.
+    """The newest value of each key of a topic, or of what was made of other tables. Streams can look up values in it.
 
-    ``view`` creates what a task sees of it. ``node`` is the step that passes on its changes; a whole table has none.
+    ``view`` creates what a task sees of it. ``node`` is the step that passes on its changes; a whole table has none,
+    but the topic ``whole``. ``specs`` are the stores behind the view; the first has all of its keys.
     """
 
     def __init__(
@@ -40,6 +48,7 @@ class Table(Generic[K, V]):
         view: Callable[[TaskParts], View],
         node: Node | None,
         specs: tuple[StoreSpec, ...] = (),
+        whole: str = "",
     ) -> None:
         self.name = name
         self.graph = graph
@@ -47,15 +56,18 @@ class Table(Generic[K, V]):
         self.view = view
         self.node = node
         self.specs = specs
+        self.whole = whole
 
     def changes(self) -> "Stream[K, V | None]":
         """Return the new value of each key that changes, or None if it was removed."""
+        return self._behind(partial(PlainStep, operation=MAP, function=lambda change: change.after))
+
+    def _behind(self, make: Callable[[str, TaskParts], Step]) -> "Stream[K, Any]":
         if self.node is None:
             raise ConfigError(
                 f"the table {self.name} is on each worker, so its changes belong to none.",
-                hint=f'Read the topic itself: app.stream("{self.name}").',
+                hint=f'Read the topic itself: app.stream("{self.whole}").',
             )
-        make = partial(PlainStep, operation=MAP, function=lambda change: change.after)
         node = Node(self.graph.name(f"changes of {self.name}"), make)
         self.node.outputs.append(node)
         return stream_of(self.graph, node, self.types)
@@ -65,31 +77,108 @@ class Table(Generic[K, V]):
         changes: Stream[K, Any] = self.changes()
         changes.to(topic, key=key, value=value)
 
+    def filter(
+        self, function: Callable[[V], Any], *, store: str | None = None, **options: Unpack[Options]
+    ) -> "Table[K, V]":
+        """Keep the values for which the function returns something true. A key whose new value fails is removed.
+
+        With ``store``, the result is kept under this name, for queries. Otherwise each lookup calls the function.
+        """
+        table = self._mapped(FILTER, function, self.types, options)
+        return table if store is None else keep_table(table._newest(), store, 0)
+
+    def map(
+        self,
+        function: Callable[[V], W | None],
+        *,
+        value: type[W] | Codec[W] | None = None,
+        store: str | None = None,
+        **options: Unpack[Options],
+    ) -> "Table[K, W]":
+        """Replace each value by the function's result. None removes the key. See ``filter`` for ``store``.
+
+        ``value`` is the type or codec of the results, which a store needs.
+        """
+        types = self.types._replace(value=UNKNOWN if value is None else codec_for(value, "value"))
+        table = self._mapped(MAP, function, types, options)
+        return table if store is None else keep_table(table._newest(), store, 0)
+
+    def _mapped(self, operation: Operation, function: Any, types: Types, options: Options) -> "Table[K, Any]":
+        on_error, source = on_error_with_store(f"{operation.name} of a table", function, options), self.view
+        mapping = function if operation is MAP else lambda value: value if function(value) else None
+
+        def view(parts: TaskParts) -> Mapped:
+            return Mapped(source(parts), mapping)
+
+        name, node = str(options.get("name", f"{self.name}-{operation.name}")), None
+        if self.node is not None:
+            make = partial(TableMapStep, view=view, on_error=on_error)
+            node = Node(self.graph.name(step_name(operation, function, options)), make)
+            self.node.outputs.append(node)
+        return Table(self.graph, name, types, view, node, self.specs, self.whole)
+
+    def _newest(self) -> "Stream[K, Any]":
+        """Return the changes of the present values, without those of older versions."""
+        make = partial(
+            PlainStep, operation=FLAT_MAP, function=lambda change: [change.after] if change.is_newest else []
+        )
+        return self._behind(make)
+
+    def group_by(
+        self,
+        function: Callable[[V], L | None],
+        *,
+        key: type[L] | Codec[L],
+        value: type[V] | Codec[V] | None = None,
+        **options: Unpack[Options],
+    ) -> "GroupedTable[L, V]":
+        """Group the present values by the function's result, to count or aggregate each group. None means no group.
+
+        ``key`` is the type or codec of the groups, and ``value`` that of the table's values if it is not known yet.
+        """
+        from .grouping import GroupedTable  # whose results are tables
+
+        values = self.types.value if value is None else codec_for(value, "value")
+        return GroupedTable(self._newest(), function, codec_for(key, "key"), values, options)
+
     def join(
-        self, other: "Table[Any, U]", function: Callable[[V, U], W], *, on: Callable[[V], Any] | None = None
+        self,
+        other: "Table[Any, U]",
+        function: Callable[[V, U], W],
+        *,
+        on: Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
     ) -> "Table[K, W]":
         """Combine the values that have a partner in another table.
 
         The partner has the same key, or the key that ``on`` returns. In that case the other table must be on each
         worker: ``app.table(..., everywhere=True)``.
         """
-        return self._joined(other, function, on, keeps_all=False)
+        return self._joined(other, function, on, on_error, keeps_all=False)
 
     def left_join(
-        self, other: "Table[Any, U]", function: Callable[[V, U | None], W], *, on: Callable[[V], Any] | None = None
+        self,
+        other: "Table[Any, U]",
+        function: Callable[[V, U | None], W],
+        *,
+        on: Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
     ) -> "Table[K, W]":
         """Do the same as ``join``, but keep values without a partner. The function then gets None."""
-        return self._joined(other, function, on, keeps_all=True)
+        return self._joined(other, function, on, on_error, keeps_all=True)
 
     def _joined(
         self,
         other: "Table[Any, Any]",
         function: Callable[[Any, Any], Any],
         on: Callable[[Any], Any] | None,
+        on_error: OnError | None,
         *,
         keeps_all: bool,
     ) -> "Table[K, Any]":
         check_partner(self.graph, other, on)
+        if on_error is not None:
+            check_on_error(on_error)
         if self.node is None:
             raise ConfigError(f"the table {self.name} is on each worker.", hint="Join the other table with it instead.")
         name = f"{self.name}-{other.name}"
@@ -100,15 +189,22 @@ class Table(Generic[K, V]):
 
         types = self.types._replace(value=UNKNOWN)
         if other.node is None:
+            if other.types.value is UNKNOWN:
+                raise ConfigError(f"the join {name} needs the type of the partners.", hint="Give map(..., value=str).")
             partners = self.graph.add_store(f"{name}-join", self.types.key, other.types.value, meaning="partners")
             self.graph.place_store(partners, str(self.types.topic))
-            make = partial(ForeignKeyStep, view=view, first=self.specs[0], partners=partners)
+            make = partial(
+                ForeignKeyStep, view=view, whole=other.whole, first=self.specs[0], partners=partners, on_error=on_error
+            )
             node = Node(self.graph.name(f"join {name}"), make)
             self.node.outputs.append(node)
             self.graph.follows_time = True  # the step looks for changes regularly
             return Table(self.graph, name, types, view, node, self.specs)
         self.graph.join(str(self.types.topic), str(other.types.topic))
-        node = Node(self.graph.name(f"join {name}"), partial(TableJoinStep, view=view))
+        shared = bool({spec.name for spec in self.specs} & {spec.name for spec in other.specs})
+        node = Node(
+            self.graph.name(f"join {name}"), partial(TableJoinStep, view=view, share_a_store=shared, on_error=on_error)
+        )
         for table, is_first in ((self, True), (other, False)):
             side = Node(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])
             assert table.node is not None
@@ -122,19 +218,20 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int) -> Table[
     key, value = stream._codecs(name)
     if history_ms:
         spec = graph.add_store(
-            name, key, versions_codec(value), result=lambda versions: versions[-1][1], meaning="versions"
+            name, key, versions_codec(value), result=lambda versions: versions[-1][1], meaning=VERSIONS
         )
     else:
         spec = graph.add_store(name, key, value, meaning="table")
     graph.follows_time |= bool(history_ms)
     placed = stream._placed((spec,))
     graph.tables.add(str(placed._types.topic))
-    node = Node(graph.name(f"table {name}"), partial(TableStep, spec=spec, history_ms=history_ms))
+    make = partial(VersionedTableStep, history_ms=history_ms) if history_ms else TableStep
+    node = Node(graph.name(f"table {name}"), partial(make, spec=spec))
     placed._node.outputs.append(node)
 
     def view(parts: TaskParts) -> View:
         store = parts.store(spec)
-        return Versions(store, lambda: 0) if history_ms else Newest(store)
+        return Versions(store, horizon_of(parts, spec)) if history_ms else Newest(store)
 
     return Table(graph, name, placed._types, view, node, (spec,))
 
@@ -146,7 +243,7 @@ def whole_table(graph: Graph, spec: WholeSpec) -> Table[Any, Any]:
     graph.whole[spec.topic] = spec
     graph.codecs += [spec.key, spec.value]
     types = Types(None, without_schema(spec.key), without_schema(spec.value))
-    return Table(graph, spec.topic, types, lambda parts: parts.whole[spec.topic], None)
+    return Table(graph, spec.topic, types, lambda parts: parts.whole[spec.topic], None, whole=spec.topic)
 
 
 def check_partner(graph: Graph, other: object, on: object) -> None:

@@ -9,7 +9,37 @@ import msgspec
 from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
-from ..state.store import Store
+from ..state.store import Store, StoreSpec
+from ..steps.step import Step, TaskParts
+
+END_OF_TIME = 1 << 62
+"""A time behind all records. A table has its newest values then."""
+
+
+class VersionExpired(Exception):
+    """A table may have had a value at a time that is older than its history."""
+
+
+class Horizon:
+    """The time from which on a table keeps all versions of one partition.
+
+    That is ``history_ms`` before the watermark of the table, but never behind the watermark of a step that looks up
+    values in it. So a stream that is behind, for example after a window, still finds the versions of its time.
+    """
+
+    def __init__(self) -> None:
+        self.delays: list[tuple[Step, int]] = []  # the table with its history, and the readers with 0
+
+    @property
+    def time_ms(self) -> int:
+        """The present horizon."""
+        return min((step.time_ms - delay_ms for step, delay_ms in self.delays), default=-1)
+
+
+def horizon_of(parts: TaskParts, spec: StoreSpec) -> Horizon:
+    """Return the horizon of a task's part of a table."""
+    found: Horizon = parts.shared.setdefault(spec.name, Horizon())
+    return found
 
 
 class View(Protocol):
@@ -40,30 +70,39 @@ class Newest:
 class Versions:
     """A table in a store, whose values are the versions of each key in the order of their times.
 
-    ``horizon_ms`` returns the time from which on all versions are needed. Of those before, one remains.
+    Of the versions before the horizon, one remains.
     """
 
-    def __init__(self, store: Store[Any, Any], horizon_ms: Callable[[], int]) -> None:
+    def __init__(self, store: Store[Any, Any], horizon: Horizon) -> None:
         self._store = store
-        self._horizon_ms = horizon_ms
+        self._horizon = horizon
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See View.get."""
-        versions = () if key is None else self._store.get(key, ())
+        """See View.get. Raises VersionExpired."""
+        if key is None:
+            return None
+        versions = self._store.get(key, ())
         place = _behind(versions, time_ms)
+        if not place and time_ms < self._horizon.time_ms:
+            raise VersionExpired
         return versions[place - 1][1] if place else None
+
+    def is_newest(self, key: Any, time_ms: int) -> bool:
+        """Return whether a key has no version after a time."""
+        versions = self._store.get(key, ())
+        return not versions or versions[-1][0] <= time_ms
 
     def put(self, key: Any, value: Any, time_ms: int) -> None:
         """Add a version. None says that the key has no value from then on."""
         versions = self._store.get(key, ())
         place = _behind(versions, time_ms)
         versions = (*versions[:place], (time_ms, value), *versions[place:])
-        self._store[key] = versions[max(0, _behind(versions, self._horizon_ms()) - 1) :]
+        self._store[key] = versions[max(0, _behind(versions, self._horizon.time_ms) - 1) :]
 
     def forget(self, key: Any) -> None:
         """Remove a key that has had no value since the horizon."""
         versions = self._store.get(key, ())
-        if versions and versions[-1][1] is None and versions[-1][0] <= self._horizon_ms():
+        if versions and versions[-1][1] is None and versions[-1][0] <= self._horizon.time_ms:
             del self._store[key]
 
 
@@ -95,6 +134,21 @@ class Joined(NamedTuple):
     def combined(self, value: Any, other: Any) -> Any:
         """Return the joined value, or None if there is none."""
         return None if value is None or (other is None and not self.keeps_all) else self.function(value, other)
+
+
+class Mapped(NamedTuple):
+    """The table that a function makes of the values of another one. A result of None means that there is no value."""
+
+    source: View
+    function: Callable[[Any], Any]
+
+    def get(self, key: Any, time_ms: int) -> Any:
+        """See View.get."""
+        return self.of(self.source.get(key, time_ms))
+
+    def of(self, value: Any) -> Any:
+        """Return what becomes of a value of the other table, or of None."""
+        return None if value is None else self.function(value)
 
 
 def versions_codec(codec: Codec[Any] | None) -> Codec[Any]:

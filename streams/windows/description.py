@@ -6,12 +6,15 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
+from ottla.client.serializers import codec_for
 
-from ..building import UNKNOWN
+from ..aggregates import Aggregate, Field, Top, calculating
+from ..building import BYTES, UNKNOWN, Inferred, Types, inferred
 from ..durations import duration_or_zero_ms
 from ..graph import Node
 from ..options import Options, on_error_with_store
 from ..state.folds import Fold, aggregating, counting, reducing
+from ..steps.operations import KEY_BY, PROCESS
 from ..steps.step import Step, TaskParts
 from .codecs import CHANGES, after_numbers, window_keys
 from .counted import CountedWindows
@@ -22,9 +25,9 @@ from .sessions import Sessions
 from .shown import ShownWindows
 from .sliding import SlidingWindows
 from .step import WindowSpec
+from .top import pair_codec, ranking, window_of_final
 
 if TYPE_CHECKING:
-    from ..aggregates import Aggregate
     from ..stream import Stream
 
 K = TypeVar("K")
@@ -41,6 +44,8 @@ STEPS: dict[type, tuple[Callable[..., Step], int]] = {
 }
 """For each kind, its step, and how many numbers its store has before each state."""
 PERIODIC_MAX = 64
+ALL = "all"
+"""The key of windows over all keys."""
 
 
 class Results(Generic[K, V, W]):
@@ -84,12 +89,32 @@ class Results(Generic[K, V, W]):
             graph.place_store(changes, str(self._source._types.topic))
             self._spec = self._spec._replace(changes=changes)
 
+    def top(
+        self, store: str, n: int, *, by: Field = None, ties: bool = False, **options: Unpack[Options]
+    ) -> "Results[str, Any, list[tuple[K, W]]]":
+        """Rank the final results of all keys: for each window, the ``n`` largest as pairs of key and result.
+
+        ``by`` is a field or a function of a result. Equal ones are in the order of their encoded keys, and ``ties``
+        keeps all that equal the last one. The ranking has the key "all".
+        """
+        kind, key = self._kind, self._spec.key or BYTES
+        if not isinstance(kind, Fixed | Calendar):
+            raise ConfigError("top needs windows that all keys share.", hint="Use tumbling, hopping or calendar.")
+        pair = pair_codec(key, inferred(self._spec.fold))
+        fold = ranking(Top(n, by, ties=ties), key, pair)
+        pairs = self.final()._then(
+            PROCESS, lambda record: [(record.key, record.value)], {"name": f"pairs for {store}"}, Types()
+        )
+        make = partial(FixedWindows, starts_of=window_of_final(kind))
+        return Windowed(with_one_key(pairs, pair), kind._replace(grace_ms=0))._folded(store, fold, options, make=make)
+
     def late(self) -> "Stream[K, V]":
         """Return the records that came after the end of their windows, with their delay in ``ottla.streams.late``."""
-        return self._port("late", Late, self._source._types.value)
+        return self._port("late", Late)
 
-    def _port(self, what: str, make: Callable[[str, TaskParts], Port], value: Any = UNKNOWN) -> "Stream[Any, Any]":
+    def _port(self, what: str, make: Callable[[str, TaskParts], Port]) -> "Stream[Any, Any]":
         source = self._source
+        value = source._types.value if make is Late else inferred(self._spec.fold)
         node = Node(source._graph.name(f"{what} {self._window.name}"), make)
         self._window.outputs.append(node)
         return source._behind(node, source._types._replace(value=value))
@@ -106,7 +131,8 @@ class Windowed(Generic[K, V]):
 
     def count(self, store: str, **options: Unpack[Options]) -> Results[K, V, int]:
         """Count the records of each key and window in ``store``."""
-        return self._folded(store, counting(), options, without_values=self._stream._types.value is UNKNOWN)
+        value = self._stream._types.value
+        return self._folded(store, counting(), options, without_values=value is UNKNOWN or isinstance(value, Inferred))
 
     def reduce(
         self, store: str, function: Callable[[V, V], V], *, value: type[V] | Codec[V], **options: Unpack[Options]
@@ -132,20 +158,33 @@ class Windowed(Generic[K, V]):
             raise ConfigError("these windows need merge, a function of two results.", hint="Give merge=Visit.join.")
         return self._folded(store, aggregating(initial, function, merge, value), options)
 
-    def agg(self, store: str, /, **figures: "Aggregate") -> Results[K, V, dict[str, Any]]:
+    def agg(self, store: str, /, **figures: Aggregate) -> Results[K, V, dict[str, Any]]:
         """Calculate figures of the values of each key and window: ``agg("trend", n=Count(), mean=Mean("x"))``."""
-        from ..aggregates import calculating
-
         return self._folded(store, calculating(figures), {})
 
-    def _folded(self, name: str, fold: Fold, options: Options, *, without_values: bool = False) -> Results[K, V, Any]:
+    def _folded(
+        self,
+        name: str,
+        fold: Fold,
+        options: Options,
+        *,
+        without_values: bool = False,
+        make: Callable[..., Step] | None = None,
+    ) -> Results[K, V, Any]:
         on_error = on_error_with_store("a window", fold.add, options)
         stream, kind = self._stream, self._kind
-        make, numbers = STEPS[type(kind)]
+        step, numbers = STEPS[type(kind)]
         state = after_numbers(fold.codec, numbers) if numbers else fold.codec
         key, meaning = stream._key_codec(name), f"{fold.name} in {kind.meaning}"
         shown = ShownWindows(key, kind, fold)
         spec = stream._graph.add_store(name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown)
         stream._graph.follows_time = True
         placed = stream._placed((spec,), without_values=without_values and not isinstance(kind, Until))
-        return Results(placed, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make)
+        return Results(
+            placed, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make or step
+        )
+
+
+def with_one_key(stream: "Stream[Any, Any]", value: Codec[Any] | None) -> "Stream[str, Any]":
+    """Give all records the key ALL. ``value`` is the codec of their values."""
+    return stream._then(KEY_BY, lambda _: ALL, {"name": "all keys"}, Types(None, codec_for(str), value))

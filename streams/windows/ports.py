@@ -88,7 +88,7 @@ class PeriodicChanges(Port):
         self._every_ms = every_ms
         self._step: WindowStep = parts.shared[store]
         self._next_ms = parts.now_ms() + every_ms
-        self._pending = self._step.pending(bit)  # the timestamps of the results
+        self._pending: dict[WindowKey, int] = self._step.pending(bit)  # the timestamps of the results
         self._oldest_ms = min(self._pending.values(), default=None)  # at most the smallest of them
         self._received_ms = self._passed_ms = NEVER  # watermarks
 

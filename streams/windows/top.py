@@ -1,0 +1,52 @@
+"""The keys with the largest results of each window.
+
+Final results go to one task as pairs of key and result. Their timestamp is the last millisecond of their window, from
+which a second window step finds that window again. It closes when the first step of all tasks has closed it.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from ottla.client import Codec
+from ottla.client.serializers import FunctionCodec
+
+from ..aggregates import Top
+from ..state.folds import Fold
+from .codecs import key_order
+from .kinds import Calendar, Fixed
+
+Pair = tuple[Any, Any]
+
+
+def pair_codec(key: Codec[Any], value: Codec[Any]) -> Codec[Pair]:
+    """Return the codec of a key with its result."""
+
+    def decode(data: bytes) -> Pair:
+        first, second = msgspec.msgpack.decode(data)
+        return key.decode(first), value.decode(second)
+
+    return FunctionCodec(lambda pair: msgspec.msgpack.encode((key.encode(pair[0]), value.encode(pair[1]))), decode)
+
+
+def ranking(top: Top, key: Codec[Any], pair: Codec[Pair]) -> Fold:
+    """Return the fold that keeps the largest pairs. Of equal results, that with the smaller encoded key comes first."""
+    order = key_order(key)
+
+    def add(state: tuple[Pair, ...] | None, given: Pair) -> tuple[Pair, ...]:
+        by_key = sorted((*(state or ()), given), key=lambda each: order(each[0]))
+        return tuple(each for _, each in top.largest([(top.of(each[1]), each) for each in by_key]))
+
+    def encode(state: tuple[Pair, ...]) -> bytes:
+        return msgspec.msgpack.encode([pair.encode(each) for each in state])
+
+    def decode(data: bytes) -> tuple[Pair, ...]:
+        return tuple(map(pair.decode, msgspec.msgpack.decode(data)))
+
+    return Fold(add, None, FunctionCodec(encode, decode), list, name="top")
+
+
+def window_of_final(kind: Fixed | Calendar) -> Callable[[int], Sequence[int]]:
+    """Return the function that finds the start of a final result's window by its timestamp."""
+    return kind.starts_of if isinstance(kind, Calendar) else lambda time_ms: (time_ms + 1 - kind.size_ms,)
