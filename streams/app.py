@@ -1,7 +1,7 @@
 """An application: what it reads, does and writes. Describing it starts nothing."""
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, Unpack, overload
@@ -20,8 +20,8 @@ from .names import check_name
 from .queries.asking import Moment, Queries
 from .resources import Resource
 from .schedules import Schedule
-from .steps.old_records import OldRecords
 from .steps.source import Input
+from .steps.topic_limits import TopicLimits
 from .stream import StoreOf, Stream
 from .topic_codecs import TopicKind, codec_of_topic
 
@@ -99,7 +99,7 @@ class App(Queries):
         self.standbys = standbys
         self.graph = Graph(name)
         self.resources: list[Resource[Any]] = []
-        self.old_records = OldRecords({})
+        self.limits = TopicLimits()
         self.schedules: list[Schedule] = []
 
     @property
@@ -111,6 +111,11 @@ class App(Queries):
     def dead_letters(self) -> str:
         """The topic of the records that no function could handle."""
         return f"dlq.streams-{self.name}"
+
+    @property
+    def written_topics(self) -> list[str]:
+        """All topics that the workers write records to."""
+        return [*self.graph.outputs, *self.graph.passages, *self.graph.changelogs, self.dead_letters]
 
     @overload
     def stream(self, topic: str, **times: Unpack[Times[bytes]]) -> Stream[bytes | None, bytes]: ...
@@ -219,12 +224,19 @@ class App(Queries):
         await Worker(self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names)).run()
 
     def test(
-        self, *, partitions: int = 1, seed: int = 0, workers: int = 1, batch: int = 100, start: Moment | None = None
+        self,
+        *,
+        partitions: int = 1,
+        seed: int = 0,
+        workers: int = 1,
+        batch: int = 100,
+        start: Moment | None = None,
+        topics: Mapping[str, Mapping[str, object]] | None = None,
     ) -> "World":
         """Create a world in which the application runs without a cluster, on virtual time. See ``testing.World``."""
         from .testing import World
 
-        return World(self, partitions=partitions, seed=seed, workers=workers, batch=batch, start=start)
+        return World(self, partitions=partitions, seed=seed, workers=workers, batch=batch, start=start, topics=topics)
 
     def __str__(self) -> str:
         return f"{self.name}\n{self.graph}"

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -10,6 +10,7 @@ from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Prod
 
 from .rows import Batch, Place, Rows, batches_of
 from .state.changelog import ClusterChangelogs
+from .steps.topic_limits import with_event_times
 from .topic_codecs import TopicCodec, learn
 
 RECORDS_AT_ONCE = 2_000
@@ -110,11 +111,17 @@ class TransactionLedger(GroupInputs):
         consumer: GroupConsumer[bytes, bytes],
         transactional_id: str,
         codecs: Sequence[TopicCodec] = (),
+        passages: Collection[str] = (),
     ) -> None:
         super().__init__(consumer, codecs)
+        self._passages = passages
         self._client = client
         self._transactional_id = transactional_id
         self.changelogs = ClusterChangelogs(client)
+
+    async def read(self) -> Sequence[Batch]:
+        """See Ledger.read."""
+        return [with_event_times(batch) if batch.topic in self._passages else batch for batch in await super().read()]
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[TransactionOutputs]:

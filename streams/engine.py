@@ -126,9 +126,9 @@ class Engine:
 
     def _begin(self, place: Place) -> Task:
         app = self._app
-        failures = Failures(self._outputs, app.dead_letters, self.counts)
+        failures = Failures(self._outputs, app.dead_letters, self.counts, app.limits)
         parts = TaskParts(self._outputs, failures, app.on_error, partial(self._moved, place), self.counts)
-        parts.is_test, parts.now_ms, parts.old_records = self._is_test, wall_clock_ms, app.old_records
+        parts.is_test, parts.now_ms, parts.limits = self._is_test, app.limits.now_ms, app.limits
         return Task(app.graph, place[0], parts)
 
     def _moved(self, place: Place) -> None:

@@ -43,6 +43,13 @@ class Figures:
             errors.add_metric([self._app, step], counts.errors)
             seconds.add_metric([self._app, step], counts.seconds)
         yield from (records, errors, seconds, dropped)
+        restamped = CounterMetricFamily(
+            "ottla_streams_restamped", "Records written with the wall clock as their timestamp", labels=labels
+        )
+        for step, counts in self._measured.counts.items():
+            if counts.restamped:
+                restamped.add_metric([self._app, step], counts.restamped)
+        yield restamped
         lag = GaugeMetricFamily("ottla_streams_lag", "Records that this worker has still to read", labels=["app"])
         lag.add_metric([self._app], self._lag())
         yield lag

@@ -10,20 +10,23 @@ Asynchronous functions run, too. Where they sleep, virtual time passes at once; 
 """
 
 import asyncio
+import logging
 import random
+import re
 from collections import Counter
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
+from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from ottla.client import ConfigError
+from ottla.client import ConfigError, RequestFailed
 from ottla.client.durations import Duration, seconds_of
 
 from .app import App
 from .queries.asking import Moment, moment_ms
-from .rows import Headers, Origin, Record
+from .rows import Headers, Origin, Record, made_rows
 from .simulation.group import Group
-from .simulation.memory import Topics, decoded_after_commits
+from .simulation.memory import DEFAULTS, Topics, decoded_after_commits
 from .simulation.virtual_time import VirtualLoop
 from .state.storage import Storages
 from .state.timers import WaitingTimer
@@ -31,20 +34,31 @@ from .steps.send import encode
 from .topic_codecs import codec_of_topic, without_schema
 from .windows.ports import Result
 
+log = logging.getLogger("ottla.streams")
+
 T = TypeVar("T")
 
 BEGAN_MS = 1_767_225_600_000
 """The default time of a world's start: 1 January 2026."""
 LATENCY_S = 0.15
 """The longest time of a read or a commit if there are several workers."""
+SETTINGS = {
+    "cleanup.policy": "delete|compact|compact, ?delete|delete, ?compact",
+    "max.message.bytes": "[0-9]+",
+    "message.timestamp.after.max.ms": "[0-9]+",
+    "message.timestamp.before.max.ms": "[0-9]+",
+    "message.timestamp.type": "CreateTime|LogAppendTime",
+}
+"""The settings of topics that a world applies, with the patterns of their values."""
 
 
 class World:
     """An application with its topics. Use it as a context manager. ``seed`` decides in which order things happen.
 
     Each topic has ``partitions`` partitions, and ``workers`` share the tasks. One read returns up to ``batch`` records.
-    The clock begins at ``start``. ``storages`` returns the places for the stores of the tasks. If a step fails, the
-    next call raises StepFailed.
+    The clock begins at ``start``. ``topics`` has settings by topic, of those in SETTINGS; the others are the defaults
+    of a cluster. ``storages`` returns the places for the stores of the tasks. If a step fails, the next call raises
+    StepFailed.
     """
 
     def __init__(
@@ -56,17 +70,21 @@ class World:
         workers: int = 1,
         batch: int = 100,
         start: Moment | None = None,
+        topics: Mapping[str, Mapping[str, object]] | None = None,
         storages: Storages = decoded_after_commits,
     ) -> None:
         _check_count("partitions", partitions, 1000)
         _check_count("workers", workers, 100)
         _check_count("batch", batch, 1_000_000)
+        configs = _checked_configs(topics or {})
         self._began_ms = BEGAN_MS if start is None else moment_ms(start, BEGAN_MS)
         self._app = app
         self._loop = VirtualLoop()
         latency_s = LATENCY_S if workers > 1 else 0.0
         self._topics = Topics(partitions, random.Random(seed), lambda: self.now_ms, batch, latency_s)
-        self._group = Group(self._topics, workers, storages)
+        self._group = Group(self._topics, workers, storages, configs)
+        self._is_future_allowed = start is None and topics is None
+        self._has_warned = False
         self._read: dict[str, int] = {}
 
     def __enter__(self) -> Self:
@@ -98,9 +116,29 @@ class World:
         timestamp_ms: int | None = None,
         partition: int | None = None,
     ) -> None:
-        """Write a record to a topic. The types of key and value choose their codecs. The default time is now."""
+        """Write a record to a topic. The types of key and value choose their codecs. The default time is now.
+
+        Raises what a producer on a cluster raises. Only a world without ``start`` and ``topics`` accepts a time that
+        is too far ahead of its clock, with a warning.
+        """
         time_ms = self.now_ms if timestamp_ms is None else timestamp_ms
-        self._topics.append(topic, encode(key), encode(value), headers, time_ms, partition)
+        key, value = encode(key), encode(value)
+        rows = made_rows(topic, [key], [value], [time_ms], [headers])
+        try:
+            self._topics.check(topic, rows, partition, is_future_allowed=self._is_future_allowed)
+        except RequestFailed as error:
+            if "in the future" in str(error):
+                error.hint = self._clock_hint(time_ms)
+            raise
+        if self._is_future_allowed and not self._has_warned and time_ms > self.now_ms + DEFAULTS.after_max_ms:
+            self._has_warned = True
+            text = "A cluster would refuse the timestamp %d for %s as too far in the future, and it ends no window. %s"
+            log.warning(text, time_ms, topic, self._clock_hint(time_ms))
+        self._topics.append(topic, key, value, headers, time_ms, partition)
+
+    def _clock_hint(self, time_ms: int) -> str:
+        now = datetime.fromtimestamp(self.now_ms // 1000, UTC)
+        return f"The test's clock is at {now:%Y-%m-%dT%H:%M:%SZ}. Use world.now_ms, or app.test(start={time_ms})."
 
     def advance(self, duration: Duration) -> None:
         """Let time pass."""
@@ -200,6 +238,16 @@ class World:
 def _check_count(name: str, given: object, most: int) -> None:
     if type(given) is not int or not 1 <= given <= most:
         raise ConfigError(f"{name} is {given!r:.100}.", hint=f"Give a number from 1 to {most}.")
+
+
+def _checked_configs(topics: Mapping[str, Mapping[str, object]]) -> Mapping[str, Mapping[str, object]]:
+    for topic, config in topics.items():
+        for name, value in config.items():
+            if name not in SETTINGS:
+                raise ConfigError(f"a test has no setting {name} of {topic}.", hint=f"It has {', '.join(SETTINGS)}.")
+            if not re.fullmatch(SETTINGS[name], str(value)):
+                raise ConfigError(f"{name} of {topic} is {value!r:.100}.", hint="See docs/configuration.md.")
+    return topics
 
 
 def _decoded(data: bytes | None, kind: Any) -> Any:

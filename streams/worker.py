@@ -39,7 +39,7 @@ from .state.on_disk import Memory
 from .state.standbys import Standbys
 from .state.storage import Storages, in_memory
 from .state.task_file import TaskFile
-from .steps.old_records import OldRecords, retentions
+from .steps.topic_limits import TopicLimits, read_limits
 from .topic_codecs import opened as opened_codecs
 from .upkeep.plan import check_stores
 
@@ -113,7 +113,7 @@ class Worker:
                 on_revoked=self._give_up,
                 on_lost=self._lose,
             )
-            app.old_records = OldRecords(await retentions(client, app.graph.outputs))
+            app.limits = TopicLimits(await read_limits(client, app.written_topics), wall_clock_ms)
             if app.graph.stores:
                 run_beside(self._roster.follow(client, app.name), opened)
             visitors = Visitors(client.cluster)
@@ -191,7 +191,7 @@ class Worker:
             )
             run_beside(standbys.run(), opened)
             storages = standbys.storage
-        ledger = TransactionLedger(client, consumer, self._name, codecs)
+        ledger = TransactionLedger(client, consumer, self._name, codecs, app.graph.passages)
         return StateEngine(app, ledger, partitions, wall_clock_ms, storages)
 
     def _make_answers(self, engine: StateEngine, partitions: Mapping[str, int], opened: AsyncExitStack) -> Answers:

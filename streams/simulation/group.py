@@ -23,8 +23,10 @@ from ..resources import Resource
 from ..rows import Place
 from ..schedules import run_together
 from ..state.engine import StateEngine
+from ..state.internal_topics import CHANGELOG, PASSAGE
 from ..state.storage import Storages
 from ..state.task import StateTask
+from ..steps.topic_limits import Limits, TopicLimits
 from .memory import MemoryInputs, MemoryLedger, MemoryOutputs, Topics
 
 TICK_S, TURNS = 0.01, 5
@@ -116,10 +118,13 @@ def _forget(resource: Resource[Any], opened: object) -> None:
 
 
 class Group:
-    """All workers of a test. ``queries`` reads their stores."""
+    """All workers of a test. ``configs`` has settings by topic, and ``queries`` reads the stores."""
 
-    def __init__(self, topics: Topics, size: int, storages: Storages) -> None:
+    def __init__(
+        self, topics: Topics, size: int, storages: Storages, configs: Mapping[str, Mapping[str, object]]
+    ) -> None:
         self._topics = topics
+        self._configs = configs
         self._size = size
         self._storages = storages
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
@@ -129,6 +134,7 @@ class Group:
 
     async def start(self, app: App) -> None:
         """Start workers of an application until the group is complete, and assign the tasks."""
+        self._create_topics(app)
         self._serve_queries(app)
         while len(self.members) < self._size:
             self.members.append(Member(app, self._topics, self._storages))
@@ -143,8 +149,19 @@ class Group:
         for member, share in shares:
             member.assign(share - member.units)
 
+    def _create_topics(self, app: App) -> None:
+        """Give the topics the settings with which a worker creates them, and those of the test."""
+        topics, graph = self._topics, app.graph
+        own = dict.fromkeys(graph.passages, PASSAGE) | dict.fromkeys(graph.changelogs, CHANGELOG)
+        for name in (*own, *self._configs):
+            topics.limits[name] = Limits.of({**own.get(name, {}), **self._configs.get(name, {})})
+        topics.passages = graph.passages
+        app.limits = TopicLimits(topics.limits, topics.now_ms)
+
     async def stop(self) -> None:
         """Stop all workers."""
+        if self._app is not None:
+            self._app.limits = TopicLimits()
         self._serve_queries(None)
         async with AsyncExitStack() as stopping:
             while self.members:

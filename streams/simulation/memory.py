@@ -3,16 +3,31 @@
 import asyncio
 import random
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from ottla.client import ConsumerRecord, partition_for_key
+from ottla.client import (
+    ConfigError,
+    ConsumerRecord,
+    ErrorCode,
+    RecordTooLarge,
+    RequestFailed,
+    TopicNotFound,
+    partition_for_key,
+)
+from ottla.client.produce.batch import smallest_batch_bytes
+from ottla.client.produce.encoded_columns import OutgoingColumns, encode_columns
+from ottla.client.produce.encoding import header_list
 
+from ..names import check_name
 from ..rows import Batch, Headers, Origin, Place, Rows, batches_of
 from ..state.committed import Change, Committed, Dictionary
 from ..state.storage import Bounds, MemoryStorage, Storage
 from ..state.store import StoreSpec
+from ..steps.topic_limits import Limits, with_event_times
+
+DEFAULTS = Limits()
 
 
 class Topics:
@@ -26,6 +41,8 @@ class Topics:
     ) -> None:
         self.partitions = partitions
         self.batch = batch
+        self.limits: dict[str, Limits] = {}  # of topics that do not have the cluster's defaults
+        self.passages: Collection[str] = ()
         self._latency_s = latency_s
         self.now_ms = now_ms
         self.chance = chance
@@ -34,6 +51,31 @@ class Topics:
         self.markers: set[tuple[str, int, int]] = set()  # the offsets at which a transaction ends
         self.committed: dict[Place, int] = {}
         self.appended = asyncio.Event()
+
+    def check(self, topic: str, encoded: Rows, partition: int | None, *, is_future_allowed: bool = False) -> None:
+        """Raise the error with which the producer or the broker would refuse one of these records."""
+        try:
+            check_name("the name of a topic", topic)
+        except ConfigError as error:
+            raise RequestFailed(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
+        keys, values, times, headers = encoded[:4]
+        limits, now_ms = self.limits.get(topic, DEFAULTS), self.now_ms()
+        columns = encode_columns(None, OutgoingColumns(topic, values, keys, headers, partition, times), self.now_ms)
+        if smallest_batch_bytes(columns.largest) > limits.max_message_bytes:
+            raise RecordTooLarge(columns.largest, limits.max_message_bytes)
+        if partition is not None and not 0 <= partition < self.partitions:
+            raise TopicNotFound(f"{topic} has partitions 0 to {self.partitions - 1}, not {partition}.")
+        if limits.is_compacted and None in keys:
+            raise RequestFailed(ErrorCode.INVALID_RECORD, "the topic is compacted, so every record needs a key")
+        if limits.is_log_append_time:
+            return
+        (first_ms, last_ms), limit_ms = columns.times, now_ms + limits.after_max_ms
+        if last_ms > limit_ms and not is_future_allowed:
+            why = f"timestamp {last_ms} is too far in the future (limit {limit_ms}); check the producer's clock"
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, why)
+        if first_ms < (limit_ms := now_ms - limits.before_max_ms):
+            why = f"timestamp {first_ms} is too far in the past (limit {limit_ms})"
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, why)
 
     def append(
         self,
@@ -47,9 +89,10 @@ class Topics:
         """Store a record in a partition: the given one, or that of its key, or any one."""
         if number is None:
             number = self.chance.randrange(self.partitions) if key is None else partition_for_key(key, self.partitions)
-        time_ms = self.now_ms() if time_ms is None else time_ms
+        if time_ms is None or self.limits.get(topic, DEFAULTS).is_log_append_time:
+            time_ms = self.now_ms()
         log = self.logs[topic, number]
-        record = ConsumerRecord(topic, number, len(log), time_ms, key, value, headers)
+        record = ConsumerRecord(topic, number, len(log), time_ms, key, value, header_list(headers))
         log.append(record)
         self.wake()
         return record
@@ -113,7 +156,7 @@ class MemoryInputs:
         begin = self._positions[place]
         records = topics.logs[place][begin : begin + topics.chance.randint(1, topics.batch)]
         self._positions[place] += len(records)
-        return batches_of(records)
+        return [with_event_times(batch) if batch.topic in topics.passages else batch for batch in batches_of(records)]
 
     def is_at_end(self, place: Place) -> bool:
         """See Ledger.is_at_end."""
@@ -144,8 +187,12 @@ class MemoryOutputs:
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         """See Outputs.send."""
-        if self.is_cut:
-            return
+        if not self.is_cut:
+            self._topics.check(topic, encoded, partition)
+            self.store(topic, encoded, rows, partition)
+
+    def store(self, topic: str, encoded: Rows, rows: Rows, partition: int | None) -> None:
+        """Append records that the topic has accepted."""
         for key, value, time_ms, headers, plain_key, plain_value in zip(
             *encoded[:4], rows.keys, rows.values, strict=True
         ):
@@ -171,6 +218,7 @@ class MemoryLedger(MemoryInputs):
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         """See Outputs.send."""
+        self._topics.check(topic, encoded, partition)
         self._sent.append((topic, encoded, rows, partition))
 
     async def room(self) -> None:
@@ -194,7 +242,7 @@ class MemoryLedger(MemoryInputs):
         if not self.is_cut:
             outputs = MemoryOutputs(self._topics)
             for sent in self._sent:
-                outputs.send(*sent)
+                outputs.store(*sent)
             changelogs = {(topic, number) for topic, _, _, number in self._sent if topic not in self._names}
             for topic, number in sorted(changelogs, key=str):
                 if number is not None:

@@ -196,12 +196,12 @@ class StateEngine:
         app = self._app
         return TaskParts(
             self._current,
-            Failures(self._current, app.dead_letters, self.counts),
+            Failures(self._current, app.dead_letters, self.counts, app.limits),
             app.on_error,
             self._news.set,
             self.counts,
             stores,
-            app.old_records,
+            app.limits,
             self._is_test,
             self._graph.follows_time,
             self._now_ms,

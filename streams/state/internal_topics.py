@@ -8,11 +8,19 @@ from typing import Any
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
 
 from ..graph import Graph
+from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")
 
 TRIM_S = 30.0
-PASSAGE = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1}
+ANY_TIME = {
+    "message.timestamp.type": "CreateTime",
+    "message.timestamp.after.max.ms": NO_LIMIT_MS,
+    "message.timestamp.before.max.ms": NO_LIMIT_MS,
+}
+PASSAGE = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1, **ANY_TIME}
+CHANGELOG = {"cleanup.policy": "compact", **ANY_TIME}
+"""The settings of new repartition topics and changelogs, whatever the cluster's defaults are."""
 
 
 async def create_internal_topics(client: Client, graph: Graph) -> Mapping[str, int]:
@@ -42,7 +50,7 @@ async def create_internal_topics(client: Client, graph: Graph) -> Mapping[str, i
                 hint="Give these topics equally many partitions, or add key_by(..., key=str) to bring them together.",
             )
     for changelog, topic in graph.changelogs.items():
-        await _create(client, changelog, counts[topic], {"cleanup.policy": "compact"})
+        await _create(client, changelog, counts[topic], CHANGELOG)
     return counts
 
 

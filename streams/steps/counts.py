@@ -27,6 +27,7 @@ class Counts:
     errors: int = 0
     seconds: float = 0.0
     is_slow: bool = False
+    restamped: int = 0  # records written with another timestamp than their event time
     dropped: Counter[str] = field(default_factory=Counter)
     _logged_s: dict[str, float] = field(default_factory=dict)
 

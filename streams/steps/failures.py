@@ -1,21 +1,38 @@
 """Records that a function cannot handle: they are skipped, sent to a topic of dead letters, or stop the task."""
 
+import logging
 import traceback
+from contextlib import suppress
 
+from ottla.client import RecordTooLarge
 from ottla.client.serializers import codec_for
 
 from ..errors import ACTIONS, MissingKey, OnError, StepFailed
 from ..outputs import Outputs
 from ..rows import Headers, Origin, made_rows
 from .counts import Counts
+from .topic_limits import TIMESTAMP, Limits, TopicLimits
+
+log = logging.getLogger("ottla.streams")
 
 TRACE_CHARS_MAX = 10_000
+SHORT_CHARS_MAX = 200
+"""The most characters of an error's message in a dead letter that is too large otherwise."""
+INCOMPLETE = "ottla.streams.incomplete"
+"""The header of a dead letter that lacks parts of its record, which its topic does not accept."""
 
 
 class Failures:
     """Decides about the failed records of one task. After ``stopped`` is set, the task handles nothing more."""
 
-    def __init__(self, outputs: Outputs, dead_letters: str, counts: dict[str, Counts] | None = None) -> None:
+    def __init__(
+        self,
+        outputs: Outputs,
+        dead_letters: str,
+        counts: dict[str, Counts] | None = None,
+        limits: TopicLimits | None = None,
+    ) -> None:
+        self._limits = limits or TopicLimits()
         self._outputs = outputs
         self._dead_letters = dead_letters
         self._counts = {} if counts is None else counts
@@ -54,11 +71,48 @@ class Failures:
             "__streams.errors.offset": record.offset,
             "ottla.streams.step": step,
             "ottla.streams.attempts": attempts,
+            TIMESTAMP: record.timestamp_ms,
         }
-        headers: Headers = (*record.headers, *((name, str(value).encode()) for name, value in about.items()))
-        key, value = _as_bytes(record.key), _as_bytes(record.value)
-        rows = made_rows(record.topic, [key], [value], [record.timestamp_ms], [headers])
+        limits, now_ms = self._limits.of(self._dead_letters), self._limits.now_ms()
+        key, value, headers = _fitted(record, about, limits)
+        counts, time_ms = self._counts.setdefault(step, Counts()), record.timestamp_ms
+        if headers[-1][0] == INCOMPLETE and counts.may_log(INCOMPLETE):
+            log.warning(
+                "%s: %s does not accept the whole record %s-%d at offset %d, so its dead letter only refers to it.",
+                step,
+                self._dead_letters,
+                *record[:3],
+            )
+        if not limits.accepts_time(time_ms, now_ms):
+            counts.restamped += 1
+            if counts.may_log("restamped"):
+                text = "%s: %s does not accept the timestamp %s, so the dead letter has it in the header %s."
+                log.warning(text, step, self._dead_letters, time_ms, TIMESTAMP)
+            time_ms = now_ms
+        rows = made_rows(record.topic, [key], [value], [time_ms], [headers])
         self._outputs.send(self._dead_letters, rows, rows)
+
+
+def _fitted(record: Origin, about: dict[str, object], limits: Limits) -> tuple[bytes | None, bytes | None, Headers]:
+    """Return the key, value and headers of a dead letter, with as much as its topic accepts.
+
+    The stack trace is left out first. If that is not enough, the letter only says where its record is.
+    """
+    key, value = _as_bytes(record.key), _as_bytes(record.value)
+    message = str(about["__streams.errors.message"])[:SHORT_CHARS_MAX]
+    short = about | {"__streams.errors.message": message, "__streams.errors.stacktrace": ""}
+    if key is not None or not limits.is_compacted:
+        for each in (about, short):
+            with suppress(RecordTooLarge, TypeError, ValueError):  # a function may have made headers of other types
+                headers = (*record.headers, *_as_headers(each))
+                limits.check_size(key, value, headers)
+                return key, value, headers
+    place = f"{record.topic}:{record.partition}:{record.offset}"
+    return place.encode(), None, _as_headers(short | {INCOMPLETE: "true"})
+
+
+def _as_headers(about: dict[str, object]) -> Headers:
+    return tuple((name, str(value).encode(errors="backslashreplace")) for name, value in about.items())
 
 
 def _as_bytes(given: object) -> bytes | None:

@@ -1,23 +1,31 @@
 """The last step of a stream: writes keys and values as bytes to a topic."""
 
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
 from ottla.client import Codec, ConfigError
+from ottla.client.produce.encoding import header_list
 from ottla.client.serializers import encoder_for
 
 from ..event_time import NEVER
-from ..rows import Rows
+from ..rows import Headers, Origin, Rows
 from .operations import MAP, Function
 from .plain import PlainStep
-from .source import unless_none
+from .source import milliseconds, unless_none
 from .step import TaskParts
+from .topic_limits import REPARTITION_TIMESTAMP, TIMESTAMP, Limits
+
+log = logging.getLogger("ottla.streams")
 
 
 class SendStep(PlainStep):
-    """Sends all rows to a topic. Without a codec, the type of each key and value chooses it."""
+    """Sends all rows to a topic. Without a codec, the type of each key and value chooses it.
+
+    Nothing is sent that the topic would refuse: see ``topic_limits``.
+    """
 
     def __init__(
         self, name: str, parts: TaskParts, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
@@ -40,8 +48,57 @@ class SendStep(PlainStep):
         else:  # some values could not be encoded
             keys, plain_keys = ([column[place] for place in kept.keys] for column in (keys, rows.keys))
             kept = kept._replace(keys=plain_keys)
-        self._parts.old_records.check(self._topic, kept.times, self._parts.now_ms())
-        self._parts.outputs.send(self._topic, kept._replace(keys=keys, values=values), kept)
+        limits = self._parts.limits
+        encoded, accepted = kept._replace(keys=keys, values=values), limits.of(self._topic)
+        if not self._accepts_all(encoded, accepted, limits.now_ms()):
+            encoded, kept = self._checked(encoded, kept)
+            if not encoded.values:
+                return
+        limits.warn_of_retention(self._topic, encoded.times)
+        self._parts.outputs.send(self._topic, encoded, kept)
+
+    def _accepts_all(self, encoded: Rows, limits: Limits, now_ms: int) -> bool:
+        return limits.accepts_all(encoded, now_ms)
+
+    def _checked(self, encoded: Rows, rows: Rows) -> tuple[Rows, Rows]:
+        """Return the rows that the topic accepts, encoded and plain. The others are errors of their records."""
+        limits, now_ms = self._parts.limits.of(self._topic), self._parts.limits.now_ms()
+
+        def check(place: int) -> tuple[Any, ...]:
+            key, value, time_ms = encoded.keys[place], encoded.values[place], _whole_ms(encoded.times[place])
+            if key is None and limits.is_compacted:
+                raise ValueError(f"the topic {self._topic} is compacted, so every record needs a key")
+            headers = header_list(encoded.headers[place])
+            stamp_ms, headers = self._stamped(time_ms, headers, limits, now_ms)
+            limits.check_size(key, value, headers)
+            if stamp_ms != time_ms:
+                self._note_restamped(time_ms, rows.origin(place))
+            return key, value, stamp_ms, headers
+
+        self._function = check
+        results, kept = self._results(range(len(encoded.values)), rows)
+        keys, values, times, headers = zip(*results, strict=True) if results else ((),) * 4
+        return Rows(keys, values, times, headers, kept.indices, kept.batch), kept
+
+    def _stamped(self, time_ms: int, headers: Headers, limits: Limits, now_ms: int) -> tuple[int, Headers]:
+        """Return the timestamp and the headers with which a record of this event time is written."""
+        if limits.accepts_time(time_ms, now_ms):
+            return time_ms, headers
+        return now_ms, (*(header for header in headers if header[0] != TIMESTAMP), (TIMESTAMP, b"%d" % time_ms))
+
+    def _note_restamped(self, time_ms: int, record: Origin) -> None:
+        self._counts.restamped += 1
+        if self._counts.may_log("restamped"):
+            log.warning(
+                "%s: the topic does not accept the timestamp %d of a result of %s, so it has the wall clock, and its "
+                "event time in the header %s. Total: %d. See the topic's message.timestamp.after.max.ms and "
+                "message.timestamp.before.max.ms.",
+                self.name,
+                time_ms,
+                f"{record.topic}-{record.partition} at offset {record.offset}" if record.offset >= 0 else record.topic,
+                TIMESTAMP,
+                self._counts.restamped,
+            )
 
     def _encoded(self, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows) -> tuple[Sequence[Any], Rows]:
         """Return the encoded column, and the rows for which this was possible."""
@@ -59,6 +116,22 @@ class PassageStep(SendStep):
         """See Step.pass_time."""
         if time_ms != NEVER:
             self._parts.marks[self._topic] = time_ms
+
+    def _accepts_all(self, encoded: Rows, limits: Limits, now_ms: int) -> bool:
+        return not limits.is_log_append_time and limits.accepts_all(encoded, now_ms)
+
+    def _stamped(self, time_ms: int, headers: Headers, limits: Limits, now_ms: int) -> tuple[int, Headers]:
+        if limits.accepts_time(time_ms, now_ms) and not limits.is_log_append_time:
+            return time_ms, headers
+        return now_ms, (*headers, (REPARTITION_TIMESTAMP, b"%d" % time_ms))
+
+    def _note_restamped(self, time_ms: int, record: Origin) -> None:
+        """Count nothing: the next task restores the event time."""
+
+
+def _whole_ms(given: object) -> int:
+    """Return the time that a function has given to a record in whole milliseconds. Raises TypeError, ValueError."""
+    return given if type(given) is int else milliseconds(given)
 
 
 def encoder_of(column: Sequence[Any]) -> Function | None:

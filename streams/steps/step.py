@@ -11,7 +11,7 @@ from ..outputs import Outputs
 from ..rows import Origin, Rows
 from .counts import Counts
 from .failures import Failures
-from .old_records import OldRecords
+from .topic_limits import TopicLimits
 
 if TYPE_CHECKING:
     from ..joins.everywhere import WholeTable
@@ -37,7 +37,7 @@ class TaskParts:
     moved: Callable[[], None] = lambda: None
     counts: dict[str, Counts] = field(default_factory=dict)
     stores: "dict[str, Store[Any, Any]]" = field(default_factory=dict)
-    old_records: OldRecords = field(default_factory=lambda: OldRecords({}))
+    limits: TopicLimits = field(default_factory=TopicLimits)
     is_test: bool = False
     follows_time: bool = False
     now_ms: Callable[[], int] = lambda: 0

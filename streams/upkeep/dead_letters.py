@@ -1,6 +1,7 @@
 """Dead letters: records that a step could not handle. They can be sent through that step again."""
 
 import asyncio
+import logging
 from collections import defaultdict
 from typing import Any, NamedTuple
 
@@ -10,15 +11,21 @@ from ..app import App
 from ..client_parts import ProducerOutputs
 from ..rows import Batch, Origin, batches_of
 from ..steps.counts import Counts
-from ..steps.failures import Failures
+from ..steps.failures import INCOMPLETE, Failures
 from ..steps.step import TaskParts
+from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 from ..task import Task
+
+log = logging.getLogger("ottla.streams")
 
 PREFIXES = ("__streams.errors.", "ottla.streams.")
 
 
 class DeadLetter(NamedTuple):
-    """A record that a step could not handle. ``record`` is the input record, and ``offset`` that of the letter."""
+    """A record that a step could not handle. ``record`` is the input record, and ``offset`` that of the letter.
+
+    Without ``is_whole``, the letter only says where the record is.
+    """
 
     partition: int
     offset: int
@@ -26,6 +33,7 @@ class DeadLetter(NamedTuple):
     error: str
     attempts: int
     record: Origin
+    is_whole: bool = True
 
 
 class Retried(NamedTuple):
@@ -65,11 +73,28 @@ def _letter(record: Origin) -> DeadLetter:
                 about[name.removeprefix(prefix)] = (content or b"").decode("utf-8", "replace")
     headers = tuple(header for header in record.headers if not header[0].startswith(PREFIXES))
     place = about.get("topic", ""), int(about.get("partition", -1)), int(about.get("offset", -1))
-    origin: Origin = ConsumerRecord(*place, record.timestamp_ms, record.key, record.value, headers)
+    time_ms = int(about["timestamp"]) if about.get("timestamp", "").lstrip("-").isdecimal() else record.timestamp_ms
+    origin: Origin = ConsumerRecord(*place, time_ms, record.key, record.value, headers)
     error = f"{about.get('exception', '?')}: {about.get('message', '')}".rstrip(": ")
-    return DeadLetter(
-        record.partition, record.offset, about.get("step", ""), error, int(about.get("attempts", 1)), origin
-    )
+    step, attempts = about.get("step", ""), int(about.get("attempts", 1))
+    return DeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
+
+
+async def _completed(client: Client, letter: DeadLetter) -> DeadLetter:
+    """Return a letter with its whole record, if its topic still has that. Raises OttlaError."""
+    topic, partition, offset = letter.record[:3]
+    if letter.is_whole or offset < 0:
+        return letter
+    try:
+        async with client.consumer(topic, partitions=[partition], start=offset) as consumer:
+            found = [record async for record in consumer.read_to_end({partition: offset + 1})]
+    except OttlaError as error:
+        if error.code not in (TopicNotFound.code, "OTTLA-OFFSET-OUT-OF-RANGE"):
+            raise
+        return letter
+    if not found or found[0].offset != offset:
+        return letter
+    return letter._replace(record=with_event_times(batches_of(found)[0]).record(0), is_whole=True)
 
 
 async def retry(client: Client, app: App, step: str | None = None) -> Retried:
@@ -78,10 +103,14 @@ async def retry(client: Client, app: App, step: str | None = None) -> Retried:
     Their results and the note that they were retried are one transaction. Letters that fail again are new dead letters.
     Raises StepFailed, ConfigError if a step uses a store, and other OttlaErrors; nothing has changed then.
     """
-    letters = await waiting_letters(client, app)
-    chosen = [letter for letter in letters if step in (None, letter.step)]
+    letters = [await _completed(client, letter) for letter in await waiting_letters(client, app)]
+    chosen = [letter for letter in letters if step in (None, letter.step) and letter.is_whole]
+    gone = sum(step in (None, letter.step) and not letter.is_whole for letter in letters)
+    if gone:
+        log.warning("%d dead letters only refer to records that no topic has any more. They stay.", gone)
     if not chosen:
-        return Retried(0, 0)
+        return Retried(0, gone)
+    app.limits = TopicLimits(await read_limits(client, app.written_topics))
     async with client.transaction(group_of(app)) as transaction:
         outputs = ProducerOutputs(transaction)
         failed = await _Retry(app, outputs).feed(chosen)
@@ -94,12 +123,13 @@ async def retry(client: Client, app: App, step: str | None = None) -> Retried:
             place = app.dead_letters, letter.partition
             done[place] = max(done[place], letter.offset + 1)
         await transaction.commit_offsets(done, group_of(app))
-    return Retried(len(chosen) - failed, failed)
+    return Retried(len(chosen) - failed, failed + gone)
 
 
 def _send_again(app: App, outputs: ProducerOutputs, letter: DeadLetter) -> None:
     kind, _, message = letter.error.partition(": ")
-    Failures(outputs, app.dead_letters).bury(letter.step, letter.record, kind, message, letter.attempts)
+    record = letter.record if letter.is_whole else letter.record._replace(headers=((INCOMPLETE, b"true"),))
+    Failures(outputs, app.dead_letters, None, app.limits).bury(letter.step, record, kind, message, letter.attempts)
 
 
 class _StatelessParts(TaskParts):
@@ -129,8 +159,10 @@ class _Retry:
             by_step[letter.step].append(letter.record)
         for step, records in by_step.items():
             for batch in batches_of(records):
-                failures = Failures(self._outputs, app.dead_letters)
-                parts = _StatelessParts(self._outputs, failures, app.on_error, self._moved.set, counts)
+                failures = Failures(self._outputs, app.dead_letters, None, app.limits)
+                parts = _StatelessParts(
+                    self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
+                )
                 await self._handle(Task(app.graph, app.graph.unit_of(batch.topic), parts, step), batch)
         return sum(count.errors for count in counts.values())
 

@@ -257,7 +257,7 @@ def test_records_of_ten_years_ago_pass_internal_topics_whole_until_they_are_comm
     client: Any = Topics(**{"in": 2})
     asyncio.run(create_internal_topics(client, app.graph))
     assert client.configs["old-counts-repartition"]["retention.ms"] == -1
-    assert client.configs["old-counts-changelog"] == {"cleanup.policy": "compact"}
+    assert client.configs["old-counts-changelog"]["cleanup.policy"] == "compact"
     with app.test() as world:
         world.send("in", "A", timestamp_ms=BEGAN_MS - TEN_YEARS_MS)
         assert world.read("out") == [("a", 1)]

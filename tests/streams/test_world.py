@@ -8,7 +8,8 @@ import pytest
 
 from ottla.client import ConfigError, OttlaError
 from ottla.client.serializers import FunctionCodec
-from ottla.streams import App, Record, tumbling
+from ottla.streams import App, Record, StepFailed, tumbling
+from ottla.streams.figures import Figures
 from ottla.streams.testing import BEGAN_MS
 
 
@@ -93,7 +94,63 @@ def test_state_is_read_back_from_its_bytes_without_a_crash() -> None:
             assert world.read("out") == [("k", before)]
 
 
-@pytest.mark.parametrize("wrong", [{"workers": 0}, {"batch": 0}, {"partitions": "3"}, {"start": "soon"}])
+@pytest.mark.parametrize(
+    "wrong", [{"workers": 0}, {"batch": 0}, {"partitions": "3"}, {"start": "soon"}, {"topics": {"a": {"size": 1}}}]
+)
 def test_wrong_options_are_refused(wrong) -> None:
     with pytest.raises(ConfigError):
         words().test(**wrong)
+
+
+# --- the rules of a cluster: see also test_world_and_cluster ---------------------------------------------------------
+
+
+def test_a_time_far_ahead_of_the_clock_gets_a_hint(caplog: pytest.LogCaptureFixture) -> None:
+    app = App("ahead")
+    app.stream("in", value=int).to("out")
+    with app.test() as world:  # as released tests do
+        for _ in range(2):
+            world.send("in", 1, timestamp_ms=1_800_000_000_000)
+        assert world.read("out") == [(None, 1)] * 2
+    [hint] = [message for message in caplog.messages if "would refuse" in message]
+    assert hint.endswith("clock is at 2026-01-01T00:00:00Z. Use world.now_ms, or app.test(start=1800000000000).")
+    with app.test(start=BEGAN_MS) as world, pytest.raises(OttlaError, match="too far in the future") as refused:
+        world.send("in", 1, timestamp_ms=1_800_000_000_000)
+    assert "app.test(start=1800000000000)" in refused.value.hint
+    with app.test(start=1_800_000_000_000) as world:
+        world.send("in", 1, timestamp_ms=1_800_000_060_000)
+        assert [record[2:4] for record in world.records("out")] == [(1_800_000_060_000, ())]
+
+
+def test_replaced_timestamps_are_counted_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    app = App("devices")
+    app.stream("in", value=int, time=int).to("out")
+    with app.test() as world:
+        for time_ms in (BEGAN_MS * 2, BEGAN_MS, BEGAN_MS * 3):
+            world.send("in", time_ms)
+        assert len(world.read("out")) == 3
+        page = Figures("devices", world._engine, lambda: 0).page().decode()
+    assert 'ottla_streams_restamped_total{app="devices",step="to out"} 2.0' in page
+    [logged] = caplog.messages
+    assert f"to out: the topic does not accept the timestamp {BEGAN_MS * 2} of a result of in-0 at offset 0" in logged
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"value": b"x" * 2_000_000}, "RecordTooLarge.*over the limit of 1048588"),
+        ({"headers": (("name", "text"),)}, "header value is str"),
+        ({"timestamp_ms": None}, "the event time is None"),
+        ({"key": None}, "the topic out is compacted"),
+    ],
+)
+def test_a_result_that_its_topic_refuses_is_an_error_of_its_record(change, error: str) -> None:
+    app = App("refused")
+    records = app.stream("in", key=str, value=int)
+    records.process(lambda record: [record._replace(**change) if record.value else record]).to("out")
+    with app.test(topics={"out": {"cleanup.policy": "compact"}}) as world:
+        for value in (0, 1, 0):
+            world.send("in", value, key="a")
+        with pytest.raises(StepFailed, match=f"to out failed for the record in-0 at offset 1: .*{error}"):
+            world.read("out")
+        assert len(world._topics.logs["out", 0]) == 1

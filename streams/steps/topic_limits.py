@@ -1,0 +1,195 @@
+"""The limits of the topics that an application writes to, so that it sends no record that a broker refuses.
+
+A refused batch would end the worker, and again after each restart, without a hint at the record. So steps check their
+records first. One that is too large, or has no key for a compacted topic, is an error of that record. One whose time
+the topic does not accept gets the wall clock as its timestamp, and its event time in a header. Readers of repartition
+topics restore the event time from that header.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound
+from ottla.client.produce.batch import smallest_batch_bytes
+from ottla.client.produce.encoding import content_size, header_list, header_size
+from ottla.client.produce.placement import MAX_MESSAGE_BYTES
+from ottla.client.records import TEN_DIGITS, why_no_timestamp
+from ottla.client.serializers import Unframed
+
+from ..rows import Batch, Headers, Rows
+
+log = logging.getLogger("ottla.streams")
+
+TIMESTAMP = "ottla.streams.timestamp"
+"""The header with the event time of a record that has another timestamp, in milliseconds as decimal text."""
+REPARTITION_TIMESTAMP = "ottla.streams.repartition.timestamp"
+"""The same in a repartition topic. It is the last header, and no step sees it."""
+NO_LIMIT_MS = (1 << 63) - 1
+LAST_MS = 253_402_300_799_999
+"""The end of the year 9999."""
+MARGIN_MS = 60_000
+"""The allowance for the difference to the broker's clock, and for the time until a record arrives there."""
+SCHEMA_ID_BYTES = 16
+"""The allowance for the id of a schema that the producer adds later."""
+BROKER_DEFAULTS = {
+    "log.message.timestamp.after.max.ms": "message.timestamp.after.max.ms",
+    "log.message.timestamp.before.max.ms": "message.timestamp.before.max.ms",
+    "log.message.timestamp.type": "message.timestamp.type",
+    "log.cleanup.policy": "cleanup.policy",
+    "message.max.bytes": "max.message.bytes",
+}
+"""The settings of a broker that are the defaults of the topic settings in ``Limits``."""
+
+
+class Limits(NamedTuple):
+    """What one topic accepts. The defaults are those of a cluster. ``retention_ms`` is None if it keeps old records."""
+
+    after_max_ms: int = 3_600_000
+    before_max_ms: int = NO_LIMIT_MS
+    is_log_append_time: bool = False
+    max_message_bytes: int = MAX_MESSAGE_BYTES
+    is_compacted: bool = False
+    retention_ms: int | None = None
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any]) -> "Limits":
+        """Return the limits of a topic with these settings. Raises ValueError."""
+        default, policy = cls(), str(config.get("cleanup.policy", "delete"))
+        retention_ms = int(config.get("retention.ms", -1))
+        return cls(
+            int(config.get("message.timestamp.after.max.ms", default.after_max_ms)),
+            int(config.get("message.timestamp.before.max.ms", default.before_max_ms)),
+            config.get("message.timestamp.type") == "LogAppendTime",
+            int(config.get("max.message.bytes", default.max_message_bytes)),
+            "compact" in policy,
+            retention_ms if retention_ms >= 0 and "delete" in policy else None,
+        )
+
+    def safe_times(self, now_ms: int) -> tuple[int, int]:
+        """Return the first and the last timestamp that the broker will accept, even with a slightly different clock."""
+        if self.is_log_append_time:
+            return 0, LAST_MS
+        before_ms, after_ms = (most - min(MARGIN_MS, most // 2) for most in (self.before_max_ms, self.after_max_ms))
+        return max(0, now_ms - before_ms), min(LAST_MS, now_ms + after_ms)
+
+    def accepts_time(self, time_ms: int, now_ms: int) -> bool:
+        """Return whether a record may be sent with this timestamp."""
+        first_ms, last_ms = self.safe_times(now_ms)
+        return why_no_timestamp(time_ms) is None and first_ms <= time_ms <= last_ms
+
+    def check_size(self, key: bytes | None, value: bytes | None, headers: Headers) -> None:
+        """Check a record as the producer does. Raises RecordTooLarge, and TypeError for what is not bytes."""
+        size = content_size(key, "key") + content_size(value, "value") + _headers_bytes(headers)
+        size += SCHEMA_ID_BYTES * ((type(key) is Unframed) + (type(value) is Unframed))
+        if smallest_batch_bytes(size) > self.max_message_bytes:
+            raise RecordTooLarge(size, self.max_message_bytes)
+
+    def accepts_all(self, rows: Rows, now_ms: int) -> bool:
+        """Return whether all encoded rows may be sent as they are. The fast path: False only means "check each"."""
+        keys, values, times, headers = rows[:4]
+        first_ms, last_ms = self.safe_times(now_ms)
+        try:
+            if type(sum(times)) is not int or min(times) < max(first_ms, TEN_DIGITS.stop) or max(times) > last_ms:
+                return False
+            size = _largest(keys) + _largest(values) + (max(map(_headers_bytes, headers)) if any(headers) else 0)
+        except (TypeError, ValueError):
+            return False
+        is_small = smallest_batch_bytes(size + 2 * SCHEMA_ID_BYTES) <= self.max_message_bytes
+        return is_small and not (self.is_compacted and None in keys)
+
+
+def _largest(column: Sequence[Any]) -> int:
+    kinds = set(map(type, column))
+    if not kinds <= {bytes, Unframed, type(None)}:
+        raise TypeError("not bytes")
+    return max(map(len, filter(None, column) if type(None) in kinds else column), default=0)
+
+
+def _headers_bytes(headers: Headers) -> int:
+    return sum([header_size(name, content) for name, content in header_list(headers)])
+
+
+class TopicLimits:
+    """The limits of all topics of an application by name, and the wall clock with which they apply."""
+
+    def __init__(self, known: Mapping[str, Limits] | None = None, now_ms: Callable[[], int] | None = None) -> None:
+        self.now_ms = now_ms or (lambda: time.time_ns() // 1_000_000)
+        self.known = {} if known is None else known
+        self._warned: set[str] = set()
+
+    def of(self, topic: str) -> Limits:
+        """Return the limits of a topic."""
+        return self.known.get(topic) or Limits()
+
+    def warn_of_retention(self, topic: str, times: Sequence[int]) -> None:
+        """Warn once for each topic of records that it will soon delete, because they are older than its retention."""
+        limit_ms = self.of(topic).retention_ms
+        if limit_ms is not None and topic not in self._warned and self.now_ms() - min(times) > limit_ms:
+            self._warned.add(topic)
+            log.warning(
+                "%s gets records that are older than its retention, so it will delete them within minutes. "
+                "To keep them: ottla topic set %s retention.ms=-1",
+                topic,
+                topic,
+            )
+
+
+def with_event_times(batch: Batch) -> Batch:
+    """Return the records of a repartition topic with the times and headers that they had before it."""
+    stamped = [at for at, some in enumerate(batch.headers) if some and some[-1][0] == REPARTITION_TIMESTAMP]
+    if not stamped:
+        return batch
+    times, headers = list(batch.times), list(batch.headers)
+    for at in stamped:
+        times[at], headers[at] = int(headers[at][-1][1] or b""), headers[at][:-1]
+    return batch._replace(times=times, headers=headers)
+
+
+# --- asking the cluster ----------------------------------------------------------------------------------------------
+
+
+async def broker_settings(client: Client) -> dict[str, str]:
+    """Return the settings of one broker, or else those of the cluster, or none if the client may not see them."""
+    latest = client.cluster.latest
+    for broker in (None,) if latest is None else (latest.node_id, None):
+        try:
+            return {entry.name: entry.value for entry in await client.admin.broker_config(broker)}
+        except OttlaError as error:
+            if error.retriable and broker is None:
+                raise
+    return {}
+
+
+async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, Limits]:
+    """Return the limits of these topics. Raises OttlaError.
+
+    A topic that does not exist yet will have the broker's defaults. Without the permission to describe configs, only
+    the topic's own settings are known.
+    """
+    own = {topic.name: topic.configs for topic in await client.admin.list_topics()}
+    defaults: dict[str, str] | None = None
+    found = {}
+    for topic in topics:
+        config = await _effective_config(client, topic, own)
+        if config is None:
+            defaults = await broker_settings(client) if defaults is None else defaults
+            config = {name: defaults[default] for default, name in BROKER_DEFAULTS.items() if default in defaults}
+            config |= own.get(topic, {})
+        limits = Limits.of(config)
+        if "max.message.bytes" not in own.get(topic, ()):  # the producer knows no larger default of the cluster
+            limits = limits._replace(max_message_bytes=min(limits.max_message_bytes, MAX_MESSAGE_BYTES))
+        found[topic] = limits
+    return found
+
+
+async def _effective_config(client: Client, topic: str, present: Collection[str]) -> dict[str, str] | None:
+    if topic not in present:
+        return None
+    try:
+        return {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
+    except OttlaError as error:
+        if error.retriable and not isinstance(error, TopicNotFound):
+            raise
+        return None
