@@ -113,6 +113,14 @@ class FunctionCodec(Generic[T]):
     decode: Callable[[bytes], T]
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
+class JsonCodec(FunctionCodec[T]):
+    """The codec that writes objects of the type ``kind`` as JSON. ``write`` is ``encode`` without its checks."""
+
+    kind: Any
+    write: Callable[[T], bytes]
+
+
 def codec_for(what: Any, flag: str = "value") -> "Codec[Any] | None":
     """Return the codec for a type, ``what`` itself if it is a codec, or None for bytes. Raises ConfigError."""
     if what is None or what is bytes:
@@ -168,7 +176,7 @@ def _checked(what: Any, write: Callable[[Any], bytes], read: Callable[[bytes], A
             read(data)
         return data
 
-    return FunctionCodec(encode, read)
+    return JsonCodec(encode, read, what, write)
 
 
 def _packed(layout: str, kind: type) -> Codec[Any]:

@@ -3,22 +3,34 @@
 Each takes a field of the values, or a function of a value: ``Sum("amount")``, ``Max(len)``. The default is the value.
 """
 
+import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from itertools import islice
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
-from ottla.client import Codec, ConfigError
-from ottla.client.serializers import FunctionCodec
+from ottla.client import ConfigError
 
+from .state.codecs import Bounded, ExactCodec
 from .state.folds import Fold
+from .state.tagged import INT_END, Tagged
+from .values import copied, copied_all, is_immutable
+
+NUMBER_BYTES = 32
+"""The most that a number, or the frame around a figure's state, needs in a store."""
+_WRITTEN_AS_TEXT = Decimal, date, time, timedelta, UUID, bytes
 
 Field = str | Callable[[Any], Any] | None
 
 
 class Aggregate(ABC):
-    """One figure of an ``agg``. States are immutable and can be written as JSON by ``packed``."""
+    """One figure of an ``agg``. Its methods change neither states nor values in place."""
 
     initial: Any = None
 
@@ -34,7 +46,7 @@ class Aggregate(ABC):
             return value
         if isinstance(field, str):
             return value[field] if isinstance(value, Mapping) else getattr(value, field)
-        return field(value)
+        return field(copied(value))
 
     @abstractmethod
     def add(self, state: Any, value: Any) -> Any:
@@ -49,12 +61,40 @@ class Aggregate(ABC):
         return state
 
     def packed(self, state: Any) -> Any:
-        """Return a state as JSON can write it."""
+        """Return a state as the store has it. Lists take less room than tuples."""
         return state
 
     def unpacked(self, packed: Any) -> Any:
         """Undo ``packed``."""
         return packed
+
+    def bound(self, state: Any) -> int | None:
+        """Return the most bytes that a state needs if it is immutable and can be stored, or else None."""
+        return _size(state) if is_immutable(state) and type(self).packed is Aggregate.packed else None
+
+
+def _size(value: Any) -> int | None:
+    """Return the most bytes that a value and a comma need in a store, or None if it cannot be stored."""
+    kind = type(value)
+    if kind is float:
+        return NUMBER_BYTES
+    if kind is int and -INT_END <= value < INT_END:
+        return len(str(value)) + 1
+    try:
+        return len(Tagged().encode(value)) + 1
+    except (TypeError, ValueError):  # the store raises it, with its name
+        return None
+
+
+def _plus(total: Any, value: Any) -> Any:
+    return value if type(value) is timedelta and type(total) is int and not total else total + value
+
+
+def _total(packed: Any) -> Any:
+    """Return a stored sum. Earlier releases wrote a Decimal as text, and infinity and NaN as null."""
+    if packed is None:
+        raise ValueError("an earlier release has stored a sum of infinity or NaN as null")
+    return Decimal(packed) if type(packed) is str else packed
 
 
 class Count(Aggregate):
@@ -70,6 +110,10 @@ class Count(Aggregate):
         """See Aggregate.merge."""
         return state + other
 
+    def bound(self, state: int) -> int:
+        """See Aggregate.bound."""
+        return NUMBER_BYTES
+
 
 class Sum(Aggregate):
     """The sum, which is 0 without values."""
@@ -78,11 +122,15 @@ class Sum(Aggregate):
 
     def add(self, state: Any, value: Any) -> Any:
         """See Aggregate.add."""
-        return state + self.of(value)
+        return _plus(state, self.of(value))
 
     def merge(self, state: Any, other: Any) -> Any:
         """See Aggregate.merge."""
         return state + other
+
+    def unpacked(self, packed: Any) -> Any:
+        """See Aggregate.unpacked."""
+        return _total(packed)
 
 
 class Mean(Aggregate):
@@ -92,7 +140,7 @@ class Mean(Aggregate):
 
     def add(self, state: tuple[Any, int], value: Any) -> tuple[Any, int]:
         """See Aggregate.add."""
-        return state[0] + self.of(value), state[1] + 1
+        return _plus(state[0], self.of(value)), state[1] + 1
 
     def merge(self, state: tuple[Any, int], other: tuple[Any, int]) -> tuple[Any, int]:
         """See Aggregate.merge."""
@@ -102,9 +150,17 @@ class Mean(Aggregate):
         """See Aggregate.result."""
         return state[0] / state[1] if state[1] else None
 
-    def unpacked(self, packed: list[Any]) -> tuple[Any, ...]:
+    def packed(self, state: tuple[Any, int]) -> list[Any]:
+        """See Aggregate.packed."""
+        return list(state)
+
+    def unpacked(self, packed: list[Any]) -> tuple[Any, int]:
         """See Aggregate.unpacked."""
-        return tuple(packed)
+        return _total(packed[0]), packed[1]
+
+    def bound(self, state: tuple[Any, int]) -> int | None:
+        """See Aggregate.bound."""
+        return _both(_size(state[0]), NUMBER_BYTES) if is_immutable(state[0]) else None
 
 
 class _Chosen(Aggregate):
@@ -113,7 +169,8 @@ class _Chosen(Aggregate):
     def add(self, state: Any, value: Any) -> Any:
         """See Aggregate.add."""
         found = self.of(value)
-        return found if state is None else self.choose(state, found)
+        chosen = found if state is None else self.choose(state, found)
+        return copied(chosen) if chosen is found else chosen
 
     def merge(self, state: Any, other: Any) -> Any:
         """See Aggregate.merge."""
@@ -124,12 +181,26 @@ class _Chosen(Aggregate):
         """Return one of two values."""
 
 
+def _comparable(one: Any, other: Any) -> tuple[Any, Any]:
+    """Return two values, with the type restored that an earlier release lost when it stored one of them as JSON."""
+    if type(one) is type(other):
+        return one, other
+    return _restored(one, other), _restored(other, one)
+
+
+def _restored(value: Any, like: Any) -> Any:
+    if (type(value) is str and isinstance(like, _WRITTEN_AS_TEXT)) or (type(value) is list and type(like) is tuple):
+        with suppress(msgspec.ValidationError):  # the comparison fails then
+            return msgspec.convert(value, type(like))
+    return value
+
+
 class Min(_Chosen):
     """The smallest value."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
-        return min(earlier, later)
+        return min(_comparable(earlier, later))
 
 
 class Max(_Chosen):
@@ -137,7 +208,7 @@ class Max(_Chosen):
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
-        return max(earlier, later)
+        return max(_comparable(earlier, later))
 
 
 class First(_Chosen):
@@ -156,53 +227,114 @@ class Last(_Chosen):
         return later
 
 
+class _Prefix:
+    """The first ``count`` values of a collection that only grows: an immutable state to which adding is cheap.
+
+    Later states share ``values``, a list, or a dictionary with the position of each value. ``size`` is the most bytes
+    that the values need, or None if one cannot be stored.
+    """
+
+    __slots__ = ("count", "size", "values")
+
+    def __init__(self, values: Any, size: int | None) -> None:
+        self.values = values
+        self.count = len(values)
+        self.size = size
+
+    def listed(self) -> list[Any]:
+        return list(islice(self.values, self.count))
+
+    @property
+    def is_newest(self) -> bool:
+        """Whether a value can be added to ``values`` itself. The empty state belongs to all keys."""
+        return 0 < self.count == len(self.values)
+
+
+def _both(size: int | None, other: int | None) -> int | None:
+    return None if size is None or other is None else size + other
+
+
+def _positions(values: Iterable[Any]) -> dict[Any, int]:
+    return {value: position for position, value in enumerate(dict.fromkeys(values))}
+
+
+def _distinct(value: Any) -> Any:
+    """Return the same object for each NaN, which a dictionary finds only by its identity."""
+    return math.nan if type(value) is float and math.isnan(value) else value
+
+
+def _stored_distinct(value: Any) -> Any:
+    """Return a stored value of Distinct. Earlier releases wrote a tuple as a list."""
+    return tuple(map(_stored_distinct, value)) if type(value) is list else _distinct(value)
+
+
 class Distinct(Aggregate):
     """The number of different values."""
 
-    initial: frozenset[Any] = frozenset()
+    initial = _Prefix({}, 0)
 
-    def add(self, state: frozenset[Any], value: Any) -> frozenset[Any]:
+    def add(self, state: _Prefix, value: Any) -> _Prefix:
         """See Aggregate.add."""
-        found = self.of(value)
-        return state if found in state else state | {found}
+        found = _distinct(self.of(value))
+        if state.values.get(found, state.count) < state.count:
+            return state
+        values = state.values if state.is_newest else _positions(state.listed())
+        values[copied(found)] = state.count
+        return _Prefix(values, _both(state.size, _size(found)))
 
-    def merge(self, state: frozenset[Any], other: frozenset[Any]) -> frozenset[Any]:
+    def merge(self, state: _Prefix, other: _Prefix) -> _Prefix:
         """See Aggregate.merge."""
-        return state | other
+        return _Prefix(_positions(state.listed() + other.listed()), _both(state.size, other.size))
 
-    def result(self, state: frozenset[Any]) -> int:
+    def result(self, state: _Prefix) -> int:
         """See Aggregate.result."""
-        return len(state)
+        return state.count
 
-    def packed(self, state: frozenset[Any]) -> list[Any]:
+    def packed(self, state: _Prefix) -> list[Any]:
         """See Aggregate.packed."""
-        return sorted(state, key=repr)
+        return sorted(state.listed(), key=repr)
 
-    def unpacked(self, packed: list[Any]) -> frozenset[Any]:
+    def unpacked(self, packed: list[Any]) -> _Prefix:
         """See Aggregate.unpacked."""
-        return frozenset(packed)
+        values = _positions(map(_stored_distinct, packed))
+        return _Prefix(values, _size(list(values)))
+
+    def bound(self, state: _Prefix) -> int | None:
+        """See Aggregate.bound."""
+        return state.size
 
 
 class Collect(Aggregate):
     """All values, as a list in the order of their arrival."""
 
-    initial = ()
+    initial = _Prefix([], 0)
 
-    def add(self, state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
+    def add(self, state: _Prefix, value: Any) -> _Prefix:
         """See Aggregate.add."""
-        return (*state, self.of(value))
+        found = copied(self.of(value))
+        values = state.values if state.is_newest else state.listed()
+        values.append(found)
+        return _Prefix(values, _both(state.size, _size(found)))
 
-    def merge(self, state: tuple[Any, ...], other: tuple[Any, ...]) -> tuple[Any, ...]:
+    def merge(self, state: _Prefix, other: _Prefix) -> _Prefix:
         """See Aggregate.merge."""
-        return state + other
+        return _Prefix(state.listed() + other.listed(), _both(state.size, other.size))
 
-    def result(self, state: tuple[Any, ...]) -> list[Any]:
+    def result(self, state: _Prefix) -> list[Any]:
         """See Aggregate.result."""
-        return list(state)
+        return list(copied_all(state.listed()))
 
-    def unpacked(self, packed: list[Any]) -> tuple[Any, ...]:
+    def packed(self, state: _Prefix) -> list[Any]:
+        """See Aggregate.packed."""
+        return state.listed()
+
+    def unpacked(self, packed: list[Any]) -> _Prefix:
         """See Aggregate.unpacked."""
-        return tuple(packed)
+        return _Prefix(packed, _size(packed))
+
+    def bound(self, state: _Prefix) -> int | None:
+        """See Aggregate.bound."""
+        return state.size
 
 
 class Top(Aggregate):
@@ -238,7 +370,7 @@ class Top(Aggregate):
 
     def result(self, state: tuple[Any, ...]) -> list[Any]:
         """See Aggregate.result."""
-        return [value for _, value in state]
+        return [copied(value) for _, value in state]
 
 
 def calculating(figures: Mapping[str, Aggregate]) -> Fold:
@@ -264,12 +396,21 @@ def calculating(figures: Mapping[str, Aggregate]) -> Fold:
     return Fold(add, merge, _codec(parts), result, name=f"agg {', '.join(names)}")
 
 
-def _codec(parts: tuple[Aggregate, ...]) -> Codec[tuple[Any, ...]]:
+def _codec(parts: tuple[Aggregate, ...]) -> Bounded:
+    codec = ExactCodec(list)
+
     def encode(state: tuple[Any, ...]) -> bytes:
-        return msgspec.json.encode([part.packed(each) for part, each in zip(parts, state, strict=True)])
+        return codec.encode([part.packed(each) for part, each in zip(parts, state, strict=True)])
 
     def decode(data: bytes) -> tuple[Any, ...]:
-        packed = msgspec.json.decode(data)
-        return tuple([part.unpacked(each) for part, each in zip(parts, packed, strict=True)])
+        return tuple([part.unpacked(each) for part, each in zip(parts, codec.decode(data), strict=True)])
 
-    return FunctionCodec(encode, decode)
+    def bound(state: tuple[Any, ...]) -> int | None:
+        total = 0
+        for part, each in zip(parts, state, strict=True):
+            if (size := part.bound(each)) is None:
+                return None
+            total += size + NUMBER_BYTES
+        return total
+
+    return Bounded(encode, decode, bound)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, Unp
 
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
-from ottla.client.serializers import codec_for
 
 from .building import read_topic
 from .durations import duration_ms, duration_or_zero_ms
@@ -20,6 +19,7 @@ from .names import check_name
 from .queries.asking import Moment, Queries
 from .resources import Resource
 from .schedules import Schedule
+from .state.codecs import store_codec
 from .steps.source import Input
 from .steps.topic_limits import TopicLimits
 from .stream import StoreOf, Stream
@@ -170,7 +170,7 @@ class App(Queries):
 
     def store(self, name: str, *, key: type[K] | Codec[K], value: type[V] | Codec[V]) -> "StoreOf[K, V]":
         """Describe a store for ``process``: a dictionary that survives its worker. Raises ConfigError."""
-        return StoreOf(self.graph.add_store(name, codec_for(key, "key"), codec_for(value, "value")))
+        return StoreOf(self.graph.add_store(name, store_codec(key, "key"), store_codec(value), lends=True))
 
     def resource(self, make: Callable[[], AsyncIterator[T]]) -> "Resource[T]":
         """Decorate an asynchronous generator that opens something, yields it once, and closes it.

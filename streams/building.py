@@ -5,25 +5,25 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client import Codec, ConfigError
-from ottla.client.serializers import FunctionCodec
 
 from .graph import PASSAGE, Graph, Node, Source
 from .options import Options, step_maker, step_name
+from .state.codecs import BYTES, ExactCodec
 from .state.folds import Fold
+from .state.steps import KeyEncodeStep, KeyRestoreStep
 from .state.store import StoreSpec
 from .steps.operations import MAP, Operation
 from .steps.plain import PlainStep
 from .steps.send import PassageStep, SendStep
 from .steps.source import Input, SourceStep
 from .steps.step import Step, TaskParts
-from .topic_codecs import without_schema
+from .topic_codecs import for_stores
 
 if TYPE_CHECKING:
     from .stream import Stream
 
 UNKNOWN: Any = object()
 """The codec of keys or values whose type was not given."""
-BYTES: Codec[Any] = FunctionCodec(bytes, bytes)
 
 
 class Types(NamedTuple):
@@ -106,8 +106,13 @@ class Building:
             key = self._key_codec(name)
             stream = self._with(f"keys for {name}", partial(PlainStep, operation=MAP, function=_drop), self._types)
         self._graph.passages.append(topic)
-        stream._send_to(topic, key or BYTES, value or BYTES, PassageStep)
-        return read_topic(self._graph, Input(topic, key, value))
+        if not isinstance(key, ExactCodec):
+            stream._send_to(topic, key or BYTES, value or BYTES, PassageStep)
+            return read_topic(self._graph, Input(topic, key, value))
+        stream = stream._with(f"encode keys for {name}", partial(KeyEncodeStep, codec=key), self._types)
+        stream._send_to(topic, BYTES, value or BYTES, PassageStep)
+        read = read_topic(self._graph, Input(topic, key, value))
+        return read._with(f"restore keys for {name}", partial(KeyRestoreStep, codec=key), read._types)
 
     def _send_to(
         self, topic: str, key: Codec[Any] | None, value: Codec[Any] | None, kind: type[SendStep] = SendStep
@@ -122,7 +127,7 @@ def read_topic(graph: Graph, given: Input) -> "Stream[Any, Any]":
     source = Source(graph.name(f"stream {given.topic}"), partial(SourceStep, given=given), topic=given.topic)
     graph.sources.append(source)
     graph.codecs += [given.key, given.value]
-    return stream_of(graph, source, Types(given.topic, without_schema(given.key), without_schema(given.value)))
+    return stream_of(graph, source, Types(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value")))
 
 
 def _drop(value: Any) -> None:

@@ -36,14 +36,35 @@ class MissingKey(TypeError):
     """A record without a key has reached a step with a store. With on_error="stop" it is dropped and counted."""
 
 
+class StateRefused(TypeError):
+    """A store cannot keep a key or value so that it reads back the same. It is an error of the record's step."""
+
+
+class StateTooLarge(ValueError):
+    """The state of one key does not fit into a record of the store's changelog. It is an error of the record's step."""
+
+
+class StoreUnreadable(OttlaError):
+    """A store has a key or value that its present type cannot decode. The worker stops, whatever ``on_error`` says."""
+
+    code = "OTTLA-STORE-UNREADABLE"
+
+    def __init__(self, store: str, what: str, error: Exception) -> None:
+        super().__init__(
+            f"{what} in the store {store} cannot be decoded: {error}".rstrip(".: ") + ".",
+            hint="Go back to the type that wrote it, give the store a new name, or begin anew: ottla streams reset",
+        )
+        self.store = store
+
+
 class SharedValueChanged(OttlaError):
-    """In a test, a branch of a stream has changed values in place that other branches get, too."""
+    """In a test, a branch has changed a value in place that other branches get, too, as it cannot be copied."""
 
     code = "OTTLA-SHARED-VALUE-CHANGED"
 
     def __init__(self, step: str) -> None:
         super().__init__(
-            f"{step}, or a step behind it, changes its values in place, which other branches get, too.",
+            f"{step}, or a step behind it, changes a value in place that cannot be copied for the other branches.",
             hint="Return a new value instead.",
         )
 

@@ -80,13 +80,14 @@ class Graph:
         result: Callable[[Any], Any] | None = None,
         meaning: str = "",
         grouped: Grouped | None = None,
+        lends: bool = False,
     ) -> StoreSpec:
         """Describe a store: see StoreSpec. Raises ConfigError if there is one of this name."""
         check_name("the name of a store", name)
         if name in self.stores:
             raise ConfigError(f"there are two stores with the name {name}.", hint="Give each a name of its own.")
         spec = StoreSpec(
-            name, f"{self.app}-{name}-changelog", key, value, keeps_times, meaning=meaning, grouped=grouped
+            name, f"{self.app}-{name}-changelog", key, value, keeps_times, meaning=meaning, grouped=grouped, lends=lends
         )
         self.stores[name] = spec if result is None else spec._replace(result=result)
         return self.stores[name]

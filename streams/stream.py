@@ -6,7 +6,6 @@ from typing import Any, Generic, NamedTuple, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
-from ottla.client.serializers import codec_for
 
 from .aggregates import Aggregate, calculating
 from .building import UNKNOWN, Building, Types, inferred
@@ -17,8 +16,9 @@ from .joins.description import JoinOptions, join
 from .joins.table import Table, keep_table
 from .names import check_name
 from .options import Options, on_error_with_store, step_name
+from .state.codecs import store_codec
 from .state.folds import Fold, aggregating, counting, reducing
-from .state.steps import FoldStep, processing
+from .state.steps import FoldStep, ProcessStep
 from .state.store import StoreSpec
 from .state.timers import TIMERS, ShownTimers, TimedProcess, timer_codecs
 from .steps.operations import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, Function
@@ -83,8 +83,8 @@ class Stream(Building, Generic[K, V]):
         A store behind this step needs the types or codecs of the new keys and, except for ``count``, of the values. The
         records then pass a topic that brings all records of a key to one worker.
         """
-        keys = UNKNOWN if key is None else codec_for(key, "key")
-        values = self._types.value if value is None else codec_for(value, "value")
+        keys = UNKNOWN if key is None else store_codec(key, "key")
+        values = self._types.value if value is None else store_codec(value)
         return self._then(KEY_BY, function, options, Types(None, keys, values))
 
     def process(
@@ -112,7 +112,7 @@ class Stream(Building, Generic[K, V]):
         on_error = on_error_with_store("process", function, options)
         name = step_name(PROCESS, function, options)
         if on_time is None:
-            make = partial(processing, function=function, specs=specs, on_error=on_error)
+            make = partial(ProcessStep, function=function, specs=specs, on_error=on_error)
             return self._placed(specs)._with(name, make, Types())
         on_error_with_store("on_time", on_time, options)
         codecs = timer_codecs(*self._codecs(f"{specs[0].name}{TIMERS}"))
@@ -214,7 +214,7 @@ class Stream(Building, Generic[K, V]):
 
         ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
         """
-        types = self._types if value is None else self._types._replace(value=codec_for(value, "value"))
+        types = self._types if value is None else self._types._replace(value=store_codec(value))
         return keep_table(
             self._behind(self._node, types), store, 0 if history is None else duration_ms("history", history)
         )
@@ -284,7 +284,7 @@ class Stream(Building, Generic[K, V]):
 
         ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
         """
-        return Windowed(with_one_key(self, self._types.value if value is None else codec_for(value, "value")), kind)
+        return Windowed(with_one_key(self, self._types.value if value is None else store_codec(value)), kind)
 
     def _folded(self, name: str, fold: Fold, options: Options, *, without_values: bool = False) -> "Stream[K, Any]":
         on_error = on_error_with_store("a step with a store", fold.add, options)

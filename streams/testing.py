@@ -26,9 +26,9 @@ from .app import App
 from .queries.asking import Moment, moment_ms
 from .rows import Headers, Origin, Record, made_rows
 from .simulation.group import Group
-from .simulation.memory import DEFAULTS, Topics, decoded_after_commits
+from .simulation.memory import DEFAULTS, Topics
 from .simulation.virtual_time import VirtualLoop
-from .state.storage import Storages
+from .state.storage import Storages, in_memory
 from .state.timers import WaitingTimer
 from .steps.send import encode
 from .topic_codecs import codec_of_topic, without_schema
@@ -71,7 +71,7 @@ class World:
         batch: int = 100,
         start: Moment | None = None,
         topics: Mapping[str, Mapping[str, object]] | None = None,
-        storages: Storages = decoded_after_commits,
+        storages: Storages = in_memory,
     ) -> None:
         _check_count("partitions", partitions, 1000)
         _check_count("workers", workers, 100)

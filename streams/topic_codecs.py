@@ -12,6 +12,7 @@ from ottla.client import Client, Codec
 from ottla.client.serializers import ClusterCodec, NeedsCluster, codec_for
 
 from .rows import Batch
+from .state.codecs import exact
 
 T = TypeVar("T")
 TopicKind = type[T] | Codec[T] | NeedsCluster[T]
@@ -53,8 +54,13 @@ def codec_of_topic(given: Any, topic: str, what: str) -> Codec[Any] | None:
 
 
 def without_schema(codec: Codec[Any] | None) -> Codec[Any] | None:
-    """Return the codec of the same objects for stores."""
+    """Return the codec of the same objects that needs no registry."""
     return codec.plain if isinstance(codec, TopicCodec) else codec
+
+
+def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
+    """Return the codec of the same keys or values for stores."""
+    return exact(without_schema(codec), what)
 
 
 def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCodec]:

@@ -215,9 +215,16 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "key.",
         "`chmod o-r cluster.key`",
     ),
-    "SHARED-VALUE-CHANGED": ("A function changed a value that other branches get, too.", "Return a new one instead."),
+    "SHARED-VALUE-CHANGED": (
+        "A function changed a value that cannot be copied for other branches.",
+        "Return a new one instead.",
+    ),
     "STEP-FAILED": ("A function of a streams application raised an error.", "Correct it, or set `on_error`."),
     "STORAGE-FAILED": ("A write or sync failed, and the node ended.", "Check the disk, then start it."),
+    "STORE-UNREADABLE": (
+        "A store has a key or value that its present type cannot decode.",
+        "Go back to the old type, rename the store, or `ottla streams reset`.",
+    ),
     "TRANSACTION-ABORTED": ("The transaction was aborted, for the reason in the message.", "Run its block again."),
     "TXN-BUSY": ("The client has an open transaction with this id.", "Leave its block, or use another id."),
     "UNDECODABLE-RECORD": ("A record is not of the consumer's type.", '`seek` past it, or `on_error="skip"`.'),

@@ -8,6 +8,7 @@ from ottla.client import Codec
 
 from ..errors import StepFailed
 from ..rows import Batch
+from ..values import copied
 
 
 class WholeSpec(NamedTuple):
@@ -33,7 +34,7 @@ class WholeTable:
 
     def get(self, key: Any, time_ms: int = 0) -> Any:
         """See View.get. The time does not matter."""
-        return self._data.get(key)
+        return copied(self._data.get(key))
 
     def put(self, batches: Iterable[Batch]) -> None:
         """Apply records of the topic. Raises StepFailed if one cannot be decoded."""

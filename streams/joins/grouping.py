@@ -17,11 +17,12 @@ import msgspec
 from ottla.client import Codec, ConfigError
 
 from ..aggregates import Aggregate, Count, Mean, Sum, calculating
-from ..building import BYTES, UNKNOWN, Types, inferred
+from ..building import UNKNOWN, Types, inferred
 from ..errors import OnError
 from ..graph import Node
 from ..options import Options, on_error_with_store
 from ..rows import Record, Rows
+from ..state.codecs import BYTES
 from ..state.folds import Fold, aggregating, counting, reducing
 from ..state.store import StoreSpec
 from ..steps.operations import MAP, PROCESS

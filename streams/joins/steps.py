@@ -5,12 +5,13 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
 
-from ..errors import MissingKey, OnError
+from ..errors import MissingKey, OnError, StoreUnreadable
 from ..rows import Rows, made_rows
 from ..state.store import StoreSpec
 from ..steps.operations import FLAT_MAP, MAP
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
+from ..values import copied
 from ..windows.codecs import key_order
 from .views import END_OF_TIME, Joined, Mapped, Newest, VersionExpired, Versions, View, horizon_of
 
@@ -123,6 +124,8 @@ class TableMapStep(PlainStep):
 
 class LookUpStep(PlainStep):
     """Combines each row with its partner in a table. ``versioned`` are the stores with history behind that table."""
+
+    is_undoable = True
 
     def __init__(
         self,
@@ -280,7 +283,9 @@ class ForeignKeyStep(PlainStep):
             value = self._view.first.get(key, END_OF_TIME)
             if value is None:
                 return None
-            partner = key if on is None else on(value)
+            partner = key if on is None else on(copied(value))
             return value if changed is None or partner in changed else None
+        except StoreUnreadable:
+            raise
         except Exception:  # ``on_error`` has handled it when the value was new
             return None

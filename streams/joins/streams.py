@@ -19,6 +19,7 @@ from ..state.store import Store, StoreSpec
 from ..steps.operations import PROCESS
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
+from ..values import copied
 from ..windows.codecs import key_order
 from ..windows.kinds import Calendar, Fixed
 from .steps import with_values
@@ -69,9 +70,9 @@ class Buffer:
     def add(self, time_ms: int, key: Any, value: Any, *, is_matched: bool) -> None:
         """Keep a record."""
         before = self.store.get((time_ms, key), ())
+        self.store[time_ms, key] = (*before, Waiting(value, is_matched))  # may fail, so it comes first
         if not before:
             insort(self._moments[key], time_ms)
-        self.store[time_ms, key] = (*before, Waiting(value, is_matched))
 
     def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
         """Return the moments of a key from one time up to, but without, another one."""
@@ -165,7 +166,7 @@ class StreamJoinStep(PlainStep):
             record = record._replace(headers=_in_window(record.headers, begin_ms, end_ms))
         near = other.between(key, begin_ms, end_ms)
         found = [
-            record._replace(value=self._combined(side, value, waiting.value), timestamp_ms=max(time_ms, moment))
+            record._replace(value=self._combined(side, copied(value), waiting.value), timestamp_ms=max(time_ms, moment))
             for moment in near
             for waiting in other.store[moment, key]
             if waiting.value is not None  # older releases kept records without a value

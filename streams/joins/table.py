@@ -5,17 +5,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ottla.client import Codec, ConfigError
-from ottla.client.serializers import codec_for
 
 from ..building import UNKNOWN, Types, stream_of
 from ..errors import OnError, check_on_error
 from ..graph import Graph, Node
 from ..options import Options, on_error_with_store, step_name
+from ..state.codecs import store_codec
 from ..state.store import StoreSpec
 from ..steps.operations import FILTER, FLAT_MAP, MAP, Operation
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
-from ..topic_codecs import without_schema
+from ..topic_codecs import for_stores
 from .everywhere import WholeSpec
 from .steps import ForeignKeyStep, Side, TableJoinStep, TableMapStep, TableStep, VersionedTableStep
 from .views import Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
@@ -99,7 +99,7 @@ class Table(Generic[K, V]):
 
         ``value`` is the type or codec of the results, which a store needs.
         """
-        types = self.types._replace(value=UNKNOWN if value is None else codec_for(value, "value"))
+        types = self.types._replace(value=UNKNOWN if value is None else store_codec(value))
         table = self._mapped(MAP, function, types, options)
         return table if store is None else keep_table(table._newest(), store, 0)
 
@@ -138,8 +138,8 @@ class Table(Generic[K, V]):
         """
         from .grouping import GroupedTable  # whose results are tables
 
-        values = self.types.value if value is None else codec_for(value, "value")
-        return GroupedTable(self._newest(), function, codec_for(key, "key"), values, options)
+        values = self.types.value if value is None else store_codec(value)
+        return GroupedTable(self._newest(), function, store_codec(key, "key"), values, options)
 
     def join(
         self,
@@ -242,7 +242,7 @@ def whole_table(graph: Graph, spec: WholeSpec) -> Table[Any, Any]:
         raise ConfigError(f"there are two tables of the topic {spec.topic} on each worker.", hint="Use the first one.")
     graph.whole[spec.topic] = spec
     graph.codecs += [spec.key, spec.value]
-    types = Types(None, without_schema(spec.key), without_schema(spec.value))
+    types = Types(None, for_stores(spec.key, "key"), for_stores(spec.value, "value"))
     return Table(graph, spec.topic, types, lambda parts: parts.whole[spec.topic], None, whole=spec.topic)
 
 

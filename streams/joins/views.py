@@ -11,6 +11,7 @@ from ottla.client.serializers import FunctionCodec
 
 from ..state.store import Store, StoreSpec
 from ..steps.step import Step, TaskParts
+from ..values import copied
 
 END_OF_TIME = 1 << 62
 """A time behind all records. A table has its newest values then."""
@@ -129,11 +130,13 @@ class Joined(NamedTuple):
 
     def partner(self, key: Any, value: Any, time_ms: int) -> Any:
         """Return the other table's value for a value of the first."""
-        return self.other.get(key if self.on is None else self.on(value), time_ms)
+        return self.other.get(key if self.on is None else self.on(copied(value)), time_ms)
 
     def combined(self, value: Any, other: Any) -> Any:
         """Return the joined value, or None if there is none."""
-        return None if value is None or (other is None and not self.keeps_all) else self.function(value, other)
+        if value is None or (other is None and not self.keeps_all):
+            return None
+        return self.function(copied(value), copied(other))
 
 
 class Mapped(NamedTuple):

@@ -11,6 +11,7 @@ from ottla.client import OttlaError, partition_for_key
 from ..graph import Graph
 from ..roster.entries import WorkerEntry
 from ..rows import Place
+from ..state.codecs import MARK, ExactCodec, plain_key
 from ..state.store import StoreSpec
 from ..state.task import StateTask
 from ..state.timers import TIMERS
@@ -94,8 +95,7 @@ class Answers:
 
     def decoded(self, spec: StoreSpec, entry: Entry) -> tuple[Any, Any]:
         """Return the key and value of an entry. The value may be None."""
-        key, value = spec.codecs
-        return key.decode(entry[0]), spec.result(value.decode(entry[1]))
+        return spec.read_key(entry[0]), spec.result(spec.read_value(*entry))
 
     async def value(self, spec: StoreSpec, key: bytes) -> Any:
         """Return the value of an encoded key, or None. Raises OttlaError."""
@@ -104,14 +104,18 @@ class Answers:
 
     async def entry(self, spec: StoreSpec, key: bytes) -> Part:
         """Return the entry of an encoded key, or nothing. Raises OttlaError."""
-        return await self.entries_of(spec, key, span_of(key), 1)
+        found = await self.entries_of(spec, key, span_of(key), 1)
+        if not found.entries and isinstance(spec.key, ExactCodec):
+            plain = plain_key(spec.key, key)  # a URL has only this, and so had earlier releases
+            span = (key + MARK, key + b"\1") if plain == key else span_of(plain)
+            found = await self.entries_of(spec, key, span, 1)
+        return found
 
     async def grouped(self, spec: StoreSpec, key: bytes, span_ms: tuple[int, int]) -> tuple[Sequence[Any], int]:
         """Return the windows or timers of an encoded key between two times, and their age. Raises OttlaError."""
         assert spec.grouped is not None
         part = await self.entries_of(spec, key, spec.grouped.span(key, *span_ms))
-        keys, values = spec.codecs
-        entries = [(keys.decode(place), values.decode(data)) for place, data in part.entries]
+        entries = [(spec.read_key(place), spec.read_value(place, data)) for place, data in part.entries]
         return spec.grouped.shown(entries, *span_ms), part.lag_ms
 
     async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> Part:
@@ -122,7 +126,8 @@ class Answers:
         """
         topic = self._graph.changelogs[spec.changelog]
         count = self._partitions[topic]
-        likely = frozenset({partition_for_key(key, count)})
+        codec = spec.key if spec.grouped is None else spec.grouped.key
+        likely = frozenset({partition_for_key(plain_key(codec, key), count)})
         found = await self._ask(spec, Question(likely, (span,), limit))
         if not found.entries and topic not in self._graph.passages and count > 1:
             found = await self._ask(spec, Question(frozenset(range(count)) - likely, (span,), limit))

@@ -73,8 +73,7 @@ class _Reader:
 
 def _document(spec: StoreSpec, place: bytes, data: bytes | None) -> dict[str, Any]:
     """Return what an event shows of a change."""
-    key_codec, value_codec = spec.codecs
-    key, value = key_codec.decode(place), None if data is None else value_codec.decode(data)
+    key, value = spec.read_key(place), None if data is None else spec.read_value(place, data)
     if spec.grouped is not None:
         return {name: shown(each) for name, each in spec.grouped.changed(key, value).items()}
     return {"key": shown(key), "value": shown(None if value is None else spec.result(value))}

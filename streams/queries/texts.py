@@ -1,6 +1,7 @@
 """Keys and values of stores as people write and read them."""
 
 import base64
+from collections import deque
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
 from ..state.store import StoreSpec
+from ..values import attributes, field_names
 from .questions import Span
 
 NUMBERS = {codec_for(int): int, codec_for(float): float}
@@ -71,8 +73,26 @@ def shown(value: Any) -> Any:
 
 def to_json(document: Any) -> bytes:
     """Return any object as JSON."""
-    return msgspec.json.encode(document, enc_hook=_plain)
+    try:
+        return msgspec.json.encode(document, enc_hook=_plain)
+    except TypeError:  # a dictionary has keys such as tuples
+        return msgspec.json.encode(_with_text_keys(document), enc_hook=_plain)
+
+
+def _with_text_keys(given: Any) -> Any:
+    """Return a value in which each key of a dictionary is text: itself, or its JSON."""
+    if isinstance(given, dict):
+        return {
+            key if isinstance(key, str) else to_json(key).decode().strip('"'): _with_text_keys(each)
+            for key, each in given.items()
+        }
+    if isinstance(given, list | tuple | set | frozenset | deque):
+        return list(map(_with_text_keys, given))
+    kind: type = type(given)
+    return given if field_names(kind) is None else _with_text_keys(attributes(given))
 
 
 def _plain(given: Any) -> Any:
+    if isinstance(given, deque):
+        return list(given)
     return given.model_dump(mode="json") if hasattr(given, "model_dump") else str(given)

@@ -5,7 +5,6 @@ import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Any
 
 from ottla.client import (
     ConfigError,
@@ -22,9 +21,8 @@ from ottla.client.produce.encoding import header_list
 
 from ..names import check_name
 from ..rows import Batch, Headers, Origin, Place, Rows, batches_of
-from ..state.committed import Change, Committed, Dictionary
-from ..state.storage import Bounds, MemoryStorage, Storage
-from ..state.store import StoreSpec
+from ..state.committed import Change
+from ..state.storage import Bounds
 from ..steps.topic_limits import Limits, with_event_times
 
 DEFAULTS = Limits()
@@ -288,22 +286,3 @@ class MemoryChangelogs:
             records = self._topics.logs[topic, partition][begin:until]
             yield until, [(record.key, record.value) for record in records if record.key is not None]
             begin = until
-
-
-class _Decoded(Dictionary):
-    """Keeps no object of the program beyond a commit: the values are those that a restart would read."""
-
-    def commit(self, values: Mapping[Any, Any], records: Sequence[Change]) -> None:
-        """See Committed.commit."""
-        self.load(records)
-
-
-class _DecodingStorage(MemoryStorage):
-    def layer(self, spec: StoreSpec) -> Committed:
-        """See Storage.layer."""
-        return _Decoded(*spec.codecs)
-
-
-def decoded_after_commits(unit: str, number: int) -> Storage:
-    """Return a place in memory whose stores are read back from their bytes after each commit. See ``Storages``."""
-    return _DecodingStorage()

@@ -1,73 +1,63 @@
-"""The lower layer of a store: what is committed. The upper layer, ``Store``, has the changes since then."""
+"""The lower layer of a store: what is committed, as bytes. The upper layer, ``Store``, has the changes since then."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from heapq import nsmallest
-from typing import Any, Protocol
-
-from ottla.client import Codec
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Protocol
 
 Change = tuple[bytes | None, bytes | None]
 """A key and its new value, as a record of the changelog. A value of None removes the key."""
 
-NOTHING: Any = object()
-"""Stands for the value of a key that a store does not have."""
-
 
 class Committed(Protocol):
-    """The committed values of a store."""
+    """The committed entries of a store. Keys and values are encoded."""
 
     entry_bytes: float
     """How much memory a changed value takes until its commit, or 0 if that has no limit."""
 
-    def get(self, key: Any) -> Any:
-        """Return the value of a key, or NOTHING."""
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or None."""
 
-    def prefetch(self, keys: Iterable[Any]) -> None:
+    def prefetch(self, keys: Iterable[bytes]) -> None:
         """Bring the values of these keys into memory, because a program will soon ask for them."""
 
-    def items(self) -> Iterator[tuple[Any, Any]]:
-        """Iterate over keys and values. Other methods may be called meanwhile."""
-
-    def __iter__(self) -> Iterator[Any]: ...
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the keys in their order. Other methods may be called meanwhile."""
 
     def __len__(self) -> int: ...
 
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first entries from one key up to, but without, another one. All is encoded, and in order."""
+        """Return the first entries from one key up to, but without, another one, in order."""
 
     def load(self, records: Iterable[Change]) -> None:
         """Apply records of the changelog."""
 
-    def commit(self, values: Mapping[Any, Any], records: Sequence[Change]) -> None:
-        """Apply changes, given as ``values``, some of which may be NOTHING, and as records of the changelog."""
-
-    def restore(self, key: Any, data: bytes) -> None:
-        """Return to the value in ``data``, because a program may have changed the present one in place."""
+    def commit(self, records: Sequence[Change]) -> None:
+        """Apply the task's own changes, which it is likely to read again."""
 
 
 class Dictionary:
-    """The committed values of a store in memory."""
+    """The committed entries of a store in memory. See ``Committed``."""
 
     entry_bytes = 0.0
 
-    def __init__(self, key: Codec[Any], value: Codec[Any]) -> None:
-        self._key = key
-        self._value = value
-        self._data: dict[Any, Any] = {}
+    def __init__(self) -> None:
+        self._data: dict[bytes, bytes] = {}
+        self._order: list[bytes] | None = None  # the sorted keys, until one comes or goes
 
-    def get(self, key: Any) -> Any:
+    def get(self, key: bytes) -> bytes | None:
         """See Committed.get."""
-        return self._data.get(key, NOTHING)
+        return self._data.get(key)
 
-    def prefetch(self, keys: Iterable[Any]) -> None:
+    def prefetch(self, keys: Iterable[bytes]) -> None:
         """See Committed.prefetch."""
 
-    def items(self) -> Iterator[tuple[Any, Any]]:
-        """See Committed.items."""
-        return iter(list(self._data.items()))
+    def _sorted(self) -> list[bytes]:
+        if self._order is None:
+            self._order = sorted(self._data)
+        return self._order
 
-    def __iter__(self) -> Iterator[Any]:
-        return iter(list(self._data))
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._sorted())
 
     def __len__(self) -> int:
         return len(self._data)
@@ -75,28 +65,21 @@ class Dictionary:
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """See Committed.read."""
         if end == begin + b"\0":  # a single key
-            value = self._data.get(self._key.decode(begin), NOTHING)
-            return [] if value is NOTHING else [(begin, self._value.encode(value))]
-        keys = ((self._key.encode(key), key) for key in self._data)
-        found = nsmallest(limit, (pair for pair in keys if begin <= pair[0] and (end is None or pair[0] < end)))
-        return [(data, self._value.encode(self._data[key])) for data, key in found]
+            return [(begin, self._data[begin])] if begin in self._data else []
+        keys = self._sorted()
+        first = bisect_left(keys, begin)
+        return [(key, self._data[key]) for key in keys[first : first + limit] if end is None or key < end]
 
     def load(self, records: Iterable[Change]) -> None:
         """See Committed.load."""
-        for key, value in dict(records).items():  # only the newest value of each key is decoded
+        for key, value in records:
             if key is None:
                 continue
+            if value is None or key not in self._data:
+                self._order = None
             if value is None:
-                self._data.pop(self._key.decode(key), None)
+                self._data.pop(key, None)
             else:
-                self._data[self._key.decode(key)] = self._value.decode(value)
+                self._data[key] = value
 
-    def commit(self, values: Mapping[Any, Any], records: Sequence[Change]) -> None:
-        """See Committed.commit."""
-        self._data.update(values)
-        for key in [key for key, value in values.items() if value is NOTHING]:
-            del self._data[key]
-
-    def restore(self, key: Any, data: bytes) -> None:
-        """See Committed.restore."""
-        self._data[key] = self._value.decode(data)
+    commit = load

@@ -8,9 +8,14 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
+from ..values import copied
+from .codecs import store_codec
+
 
 class Fold(NamedTuple):
     """A way to combine values. ``add`` gets the state so far, or None, and the next value.
+
+    ``add`` and ``merge`` may change states in place. The value stays as it is, since several windows may get it.
 
     ``merge`` combines two states, which sessions and sliding windows need. ``codec`` stores states. ``counts`` is set
     if the state is the number of values. ``name`` says what the fold does.
@@ -33,9 +38,9 @@ def reducing(function: Callable[[Any, Any], Any], value: Any) -> Fold:
     """Combine values with a function of two of them. ``value`` is the type or codec of the results."""
 
     def add(state: Any, given: Any) -> Any:
-        return given if state is None else function(state, given)
+        return copied(given) if state is None else function(state, copied(given))
 
-    return Fold(add, function, codec_for(value, "value"), name="reduce")
+    return Fold(add, function, store_codec(value), name="reduce")
 
 
 def aggregating(
@@ -43,9 +48,9 @@ def aggregating(
 ) -> Fold:
     """Combine values with a function of the result so far, which begins as ``initial()``, and the next value."""
     return Fold(
-        lambda state, given: function(initial() if state is None else state, given),
+        lambda state, given: function(copied(initial()) if state is None else state, copied(given)),
         merge,
-        codec_for(initial if value is None else value, "value"),
+        store_codec(initial if value is None else value),
         name="aggregate",
     )
 

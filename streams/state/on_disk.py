@@ -4,15 +4,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from ottla.client import Codec
-
-from .committed import NOTHING, Change
+from .committed import Change
 
 if TYPE_CHECKING:
     from .task_file import TaskFile
 
-ENTRY_BYTES, DECODED = 120, 4
-"""Memory for an entry: so much, the size of its encoded key, and so many times that of its value."""
+ENTRY_BYTES = 160
+"""Memory for an entry: so much, and the sizes of its encoded key and value."""
 BEHIND_MAX = 300_000
 """A worker that was killed reads up to so many records of changelogs again."""
 PAGE = 500
@@ -66,14 +64,12 @@ class OnDisk:
     There are two generations of values in memory. When the young one is full, it becomes the old one.
     """
 
-    def __init__(self, file: "TaskFile", table: str, key: Codec[Any], value: Codec[Any], memory: Memory) -> None:
+    def __init__(self, file: "TaskFile", table: str, memory: Memory) -> None:
         self._file = file
         self._table = table
-        self._key = key
-        self._value = value
         self._memory = memory
-        self._young: dict[Any, Any] = {}
-        self._old: dict[Any, Any] = {}
+        self._young: dict[Any, bytes | None] = {}
+        self._old: dict[Any, bytes | None] = {}
         self._behind: dict[Any, bytes | None] = {}  # encoded changes that the file does not have yet
         self._get = f"SELECT value FROM {table} WHERE key = ?"
         self._get_some = f"SELECT key, value FROM {table} WHERE key IN ({', '.join('?' * PAGE)})"
@@ -82,13 +78,13 @@ class OnDisk:
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
-    def get(self, key: Any) -> Any:
+    def get(self, key: bytes) -> bytes | None:
         """See Committed.get."""
-        value = self._young.get(key, _UNKNOWN)
+        value: bytes | None = self._young.get(key, _UNKNOWN)
         if value is _UNKNOWN:
             value = self._old.get(key, _UNKNOWN)
             if value is _UNKNOWN:
-                value = NOTHING if key is None else self._decoded(self._read(self._key.encode(key)))
+                value = self._read(key)
             self._young[key] = value
             self._memory.use(self.entry_bytes)
         return value
@@ -99,40 +95,22 @@ class OnDisk:
         found = self._file.run(self._get, (key,))
         return found[0][0] if found else None
 
-    def _decoded(self, data: bytes | None) -> Any:
-        return NOTHING if data is None else self._value.decode(data)
-
-    def prefetch(self, keys: Iterable[Any]) -> None:
+    def prefetch(self, keys: Iterable[bytes]) -> None:
         """See Committed.prefetch."""
-        missing = [key for key in set(keys).difference(self._young) if key not in self._old]
-        try:
-            encoded = list(map(self._key.encode, missing))
-        except Exception:  # ``get`` raises it for the right record
-            return
+        missing = [key for key in keys if key not in self._young and key not in self._old]
         for begin in range(0, len(missing), PAGE):
-            some = encoded[begin : begin + PAGE]
+            some = missing[begin : begin + PAGE]
             found = dict(self._file.run(self._get_some, some + [None] * (PAGE - len(some))))
             found.update((key, self._behind[key]) for key in self._behind.keys() & some)
-            values = map(self._decoded, map(found.get, some))
-            self._young.update(zip(missing[begin : begin + PAGE], values, strict=True))
+            self._young.update(zip(some, map(found.get, some), strict=True))
             self._memory.use(len(some) * self.entry_bytes)
 
-    def items(self) -> Iterator[tuple[Any, Any]]:
-        """See Committed.items."""
-        for key, value in self._pages("key, value"):
-            yield self._key.decode(key), self._value.decode(value)
-
-    def __iter__(self) -> Iterator[Any]:
-        return (self._key.decode(row[0]) for row in self._pages("key"))
-
-    def _pages(self, columns: str) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[bytes]:
         self._file.write()
         last: Any = BEFORE_ALL
         while True:
-            rows = self._file.run(
-                f"SELECT {columns} FROM {self._table} WHERE key > ? ORDER BY key LIMIT {PAGE}", (last,)
-            )
-            yield from rows
+            rows = self._file.run(f"SELECT key FROM {self._table} WHERE key > ? ORDER BY key LIMIT {PAGE}", (last,))
+            yield from (row[0] for row in rows)
             if len(rows) < PAGE:
                 return
             last = rows[-1][0]
@@ -160,10 +138,10 @@ class OnDisk:
         self._old.clear()
         self._fall_behind(list(records))
 
-    def commit(self, values: Mapping[Any, Any], records: Sequence[Change]) -> None:
+    def commit(self, records: Sequence[Change]) -> None:
         """See Committed.commit."""
         before = len(self._young)
-        self._young.update(values)
+        self._young.update(records)
         self._memory.use((len(self._young) - before) * self.entry_bytes)
         self._fall_behind(records)
 
@@ -201,17 +179,12 @@ class OnDisk:
             changes = {key: value for key, value in changes.items() if value is not None}
         if changes:
             self._file.run_for_all(self._put, sorted(changes.items()))
-            sizes = [len(key) + DECODED * len(value or b"") for key, value in islice(changes.items(), PAGE)]
+            sizes = [len(key) + len(value or b"") for key, value in islice(changes.items(), PAGE)]
             self.entry_bytes = ENTRY_BYTES + sum(sizes) / len(sizes)
 
     def written(self) -> None:
         """Note that the file has all changes."""
         self._behind.clear()
-
-    def restore(self, key: Any, data: bytes) -> None:
-        """See Committed.restore."""
-        self._young.pop(key, None)
-        self._old.pop(key, None)
 
     # --- memory ------------------------------------------------------------------------------------------------------
 

@@ -62,7 +62,7 @@ class MemoryStorage:
 
     def layer(self, spec: StoreSpec) -> Committed:
         """See Storage.layer."""
-        return Dictionary(*spec.codecs)
+        return Dictionary()
 
     def begin(self, topic: str, bounds: Bounds) -> int:
         """See Storage.begin."""

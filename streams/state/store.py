@@ -1,20 +1,33 @@
-"""A dictionary that survives its worker. Commits write its changes to a topic, from which another worker reads it."""
+"""A dictionary that survives its worker. Commits write its changes to a topic, from which another worker reads it.
 
-import uuid
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Generic, NamedTuple, TypeVar
+A store keeps its keys and values encoded, and each read decodes a new object. So a value reads back the same before
+and after a restart, nobody shares an object with the store, and a value that cannot be stored is refused when it is
+written. The fast path skips the encoding until the commit, for immutable values that the codec vouches for.
+"""
+
+from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping
+from heapq import merge
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.client import Codec
-from ottla.client.serializers import FunctionCodec
+from ottla.client.produce.batch import smallest_batch_bytes
 
-from .committed import NOTHING, Change, Committed, Dictionary
+from ..errors import StateRefused, StateTooLarge, StoreUnreadable
+from ..steps.savepoints import Journal
+from ..steps.topic_limits import Limits
+from ..values import is_immutable, is_same
+from .codecs import BYTES, MARK, ExactCodec, bound_of, plain_key
+from .committed import Change, Committed, Dictionary
 from .grouped import Grouped
+
+if TYPE_CHECKING:
+    from .expiry import Expiry
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-_PLAIN: Codec[Any] = FunctionCodec(bytes, bytes)
-_FIXED = frozenset({int, float, str, bytes, bool, uuid.UUID})
+BATCH_BYTES = smallest_batch_bytes(0)
+"""What a batch with one record of a changelog needs beside the key and the value, at most."""
 _UNKNOWN: Any = object()
 
 
@@ -27,7 +40,9 @@ class StoreSpec(NamedTuple):
 
     With ``keeps_times``, the changelog also has the task's event times. The keys are never that short then.
     ``result`` returns what queries show of a value. ``meaning`` says what the values are; a release that changes it
-    needs a new store. ``grouped`` is set if a key has several entries.
+    needs a new store. ``grouped`` is set if a key has several entries. ``lends`` is set if a program's functions get
+    the store: what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time
+    of each key's last write.
     """
 
     name: str
@@ -38,27 +53,54 @@ class StoreSpec(NamedTuple):
     result: Callable[[Any], Any] = _itself
     meaning: str = ""
     grouped: Grouped | None = None
+    lends: bool = False
+    ttl_ms: int = 0
+    write_times: Any = None  # a StoreSpec
 
     @property
     def codecs(self) -> tuple[Codec[Any], Codec[Any]]:
         """The codecs of keys and values."""
-        return self.key or _PLAIN, self.value or _PLAIN
+        return self.key or BYTES, self.value or BYTES
+
+    def read_key(self, data: bytes) -> Any:
+        """Decode a key. Raises StoreUnreadable."""
+        try:
+            return (self.key or BYTES).decode(data)
+        except Exception as error:  # the codec may be the program's and raise anything
+            raise StoreUnreadable(self.name, f"the key {data!r:.100}", error) from error
+
+    def read_value(self, key: bytes, data: bytes) -> Any:
+        """Decode the value of an encoded key. Raises StoreUnreadable."""
+        try:
+            return (self.value or BYTES).decode(data)
+        except Exception as error:
+            raise StoreUnreadable(self.name, f"the value of {self.describe(key)}", error) from error
+
+    def describe(self, data: bytes) -> str:
+        """Return the words for an encoded key in a message."""
+        key = self.read_key(data)
+        return f"the key {key if self.grouped is None else self.grouped.changed(key, None)['key']!r:.100}"
 
 
-class Store(Generic[K, V]):
+class Store(MutableMapping[K, V]):
     """The part of a store that belongs to one partition. Use it as a dictionary.
 
-    A value that a program changes in place after ``get`` counts as changed. ``roll_back`` undoes everything since the
-    last ``commit``.
+    It iterates in the order of the encoded keys. A value that a function changes in place is stored when the function
+    returns. A write raises StateRefused for a key or value that the store cannot return unchanged, and StateTooLarge.
     """
 
     def __init__(self, spec: StoreSpec, committed: Committed | None = None) -> None:
         self.spec = spec
         self.is_changed = False  # whether a key was written or deleted since the last commit
+        self.journal = Journal()  # that of the task
+        self.expiry: Expiry | None = None
+        self.message_bytes_max = Limits().max_message_bytes  # of the changelog
         self._key, self._value = spec.codecs
-        self._committed = Dictionary(*spec.codecs) if committed is None else committed
-        self._now: dict[K, Any] = {}  # what was written, deleted or lent since the last commit
-        self._lent: dict[K, bytes] = {}  # values that a program may change in place, as they were at the last commit
+        self._bound = bound_of(spec.value)
+        self._has_tagged_keys = isinstance(spec.key, ExactCodec)
+        self._committed = Dictionary() if committed is None else committed
+        self._now: dict[bytes, Any] = {}  # since the last commit: bytes, a value on the fast path, or None if deleted
+        self._lent: dict[bytes, tuple[Any, bytes]] = {}  # the objects that a function has, and how they are stored
         self._changes: list[Change] | None = None
         self._size: int | None = None  # known after the first call of len
 
@@ -66,85 +108,205 @@ class Store(Generic[K, V]):
 
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value of a key, or ``default``."""
-        value = self._now.get(key, _UNKNOWN)
-        if value is _UNKNOWN:
-            value = self._committed.get(key)
-            if value is not NOTHING:
-                self._lend(key, value)
-        return default if value is NOTHING else value
-
-    def _lend(self, key: K, value: V) -> None:
-        if not _is_fixed(value):
-            self._lent[key] = self._value.encode(value)
-            self._now[key] = value
+        value = None if key is None else self._read(self._place(key))
+        return default if value is None else value
 
     def __getitem__(self, key: K) -> V:
-        found: V = self.get(key, NOTHING)
-        if found is NOTHING:
+        found: V | None = self.get(key)
+        if found is None:
             raise KeyError(key)
         return found
 
     def __setitem__(self, key: K, value: V) -> None:
-        if key is None or value is None:
-            raise TypeError(f"the store {self.spec.name} cannot have {'a key' if key is None else 'a value'} of None")
-        if self._size is not None and key not in self:
-            self._size += 1
-        self._now[key] = value
-        self.is_changed = True
+        if key is None:
+            raise StateRefused(f"the store {self.spec.name} cannot have a key of None")
+        self._write(self._place(key), value)
 
     def __delitem__(self, key: K) -> None:
-        if key not in self:
+        if key is None or not self._has(place := self._place(key)):
             raise KeyError(key)
-        if self._size is not None:
-            self._size -= 1
-        self._now[key] = NOTHING
-        self.is_changed = True
+        self.remove(place)
 
     def __contains__(self, key: object) -> bool:
-        value = self._now.get(key, _UNKNOWN)  # type: ignore[arg-type]
-        return (self._committed.get(key) if value is _UNKNOWN else value) is not NOTHING
+        try:
+            return key is not None and self._has(self._place(key))
+        except StateRefused:
+            return False
 
     def __len__(self) -> int:
         if self._size is None:
-            before = sum(self._committed.get(key) is not NOTHING for key in self._now)
-            self._size = len(self._committed) - before + sum(value is not NOTHING for value in self._now.values())
-        return self._size
-
-    def items(self) -> Iterator[tuple[K, V]]:
-        """Iterate over all keys and values."""
-        changed = list(self._now)
-        yield from ((key, value) for key in changed if (value := self.get(key, NOTHING)) is not NOTHING)
-        known = frozenset(changed)
-        for key, value in self._committed.items():
-            if key in known:
-                continue
-            if key not in self._now:
-                self._lend(key, value)
-                yield key, value
-            elif (value := self._now[key]) is not NOTHING:  # changed since the iteration began
-                yield key, value
+            before = sum(self._committed.get(place) is not None for place in self._now)
+            self._size = len(self._committed) - before + sum(held is not None for held in self._now.values())
+        return self._size if self.expiry is None else self._size - self.expiry.count_hidden()
 
     def __iter__(self) -> Iterator[K]:
-        changed = list(self._now)
-        yield from (key for key in changed if key in self)
-        known = frozenset(changed)
-        yield from (key for key in self._committed if key not in known and self._now.get(key) is not NOTHING)
+        return (self.spec.read_key(place) for place in self.places() if self._has(place))
+
+    def items(self) -> "_Items[K, V]":
+        """Return a view of all keys and values, which is also an iterator."""
+        return _Items(self)
+
+    def clear(self) -> None:
+        """Delete all keys."""
+        for place in self.places():
+            self.remove(place)
+
+    def __repr__(self) -> str:
+        return f"<Store {self.spec.name}>"
+
+    # --- entries -----------------------------------------------------------------------------------------------------
+
+    def _place(self, key: Any) -> bytes:
+        """Return the encoded key."""
+        try:
+            place = self._key.encode(key)
+        except Exception as error:  # the codec may be the program's and raise anything
+            raise StateRefused(f"the store {self.spec.name} cannot have the key {key!r:.100}: {error}") from error
+        if self._has_tagged_keys and MARK in place and self._held(place) is None:
+            self._adopt(place)
+        return place
+
+    def _adopt(self, place: bytes) -> None:
+        """Take over the entry that an earlier release has written under the plain JSON of a key."""
+        plain = plain_key(self._key, place)
+        if (held := self._held(plain)) is not None:
+            self._put(place, held)
+            if self.expiry is not None:
+                self.expiry.move(plain, place)
+            self.remove(plain)
+
+    def _held(self, place: bytes) -> Any:
+        held = self._now.get(place, _UNKNOWN)
+        return self._committed.get(place) if held is _UNKNOWN else held
+
+    def _has(self, place: bytes) -> bool:
+        return self._held(place) is not None and (self.expiry is None or not self.expiry.hides(place))
+
+    def _read(self, place: bytes) -> Any:
+        if place in self._lent:
+            return self._lent[place][0]
+        held = self._held(place)
+        if held is None or (self.expiry is not None and self.expiry.hides(place)):
+            return None
+        if type(held) is not bytes:
+            return held
+        value = self.spec.read_value(place, held)
+        if self.spec.lends:
+            self._lend(place, value, held)
+        return value
+
+    def _write(self, place: bytes, value: Any) -> None:
+        bound = None if value is None else self._bound(value)
+        if bound is not None and len(place) + bound + BATCH_BYTES <= self.message_bytes_max:
+            self._put(place, value)
+        else:
+            data = self._encoded(place, value)
+            self._put(place, data)
+            if self.spec.lends:
+                self._lend(place, value, data)
+        if self.expiry is not None:
+            self.expiry.touch(place)
+
+    def _encoded(self, place: bytes, value: Any) -> bytes:
+        spec = self.spec
+        if value is None:
+            raise StateRefused(f"the store {spec.name} cannot have a value of None")
+        try:
+            data = self._value.encode(value)
+            if type(data) is not bytes:
+                data = BYTES.encode(data)
+        except Exception as error:
+            raise StateRefused(
+                f"the store {spec.name} cannot keep the value of {spec.describe(place)}: {error}"
+            ) from error
+        if (size := len(place) + len(data) + BATCH_BYTES) > self.message_bytes_max:
+            raise StateTooLarge(
+                f"the state of {spec.describe(place)} in the store {spec.name} needs {size} bytes, and the limit is "
+                f"{self.message_bytes_max}. Keep less for each key, or raise the limit and restart the workers: "
+                f"ottla topic set {spec.changelog} max.message.bytes={2 * size}"
+            )
+        return data
+
+    def _put(self, place: bytes, held: Any) -> None:
+        if self.journal.depth:
+            self.journal.undos.append((self._restore, (place, self._now.get(place, _UNKNOWN), self._size)))
+        if self._size is not None:
+            self._size += (held is not None) - (self._held(place) is not None)
+        if self._lent:
+            self._lent.pop(place, None)
+        self._now[place] = held
+        self.is_changed = True
+
+    def _restore(self, place: bytes, held: Any, size: int | None) -> None:
+        if held is _UNKNOWN:
+            del self._now[place]
+        else:
+            self._now[place] = held
+        self._size = size
+
+    # --- changes in place --------------------------------------------------------------------------------------------
+
+    def _lend(self, place: bytes, value: Any, data: bytes) -> None:
+        if not is_immutable(value):
+            if self.journal.depth and self._settle not in self.journal.lenders:
+                self.journal.lenders.append(self._settle)
+            self._lent[place] = value, data
+
+    def _settle(self, has_succeeded: bool) -> None:
+        """Store what a function has changed in place. The objects are its own from now on."""
+        lent, self._lent = self._lent, {}
+        for place, (value, before) in lent.items() if has_succeeded else ():
+            data = self._encoded(place, value)
+            if data == before:
+                continue
+            # Equal values may have different bytes, and a read must not extend the life of an entry.
+            if self.expiry is None or not is_same(self.spec.read_value(place, before), self._value.decode(data)):
+                self._put(place, data)
+                if self.expiry is not None:
+                    self.expiry.touch(place)
+
+    # --- for steps ---------------------------------------------------------------------------------------------------
+
+    def fold(self, key: K, add: Callable[[Any, Any], V], value: Any) -> V:
+        """Replace the state of a key, or None, by ``add(state, value)``, and return that."""
+        place = self._place(key)
+        state = add(self._read(place), value)
+        self._write(place, state)
+        return state
+
+    def places(self) -> Iterator[bytes]:
+        """Iterate in order over the encoded keys that the store has now, also over those that have expired."""
+        known = {place for place, held in self._now.items() if held is not None}
+        committed = (place for place in self._committed if place not in known)
+        return (place for place in merge(sorted(known), committed) if self._now.get(place, _UNKNOWN) is not None)
+
+    def stored(self, place: bytes) -> Any:
+        """Return the value of an encoded key, also if it has expired, or None."""
+        held = self._held(place)
+        return self.spec.read_value(place, held) if type(held) is bytes else held
+
+    def remove(self, place: bytes) -> None:
+        """Delete an encoded key."""
+        self._put(place, None)
+        if self.expiry is not None:
+            self.expiry.forget(place)
 
     # --- for queries -------------------------------------------------------------------------------------------------
 
     def committed(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first committed entries from one key up to, but without, another one. All is encoded."""
-        found = self._committed.read(begin, end, limit)
-        if not self._lent:
-            return found
-        lent = {self._key.encode(key): data for key, data in self._lent.items()}
-        return [(key, lent.get(key, data)) for key, data in found]
+        return self._committed.read(begin, end, limit)
 
     # --- for the engine ----------------------------------------------------------------------------------------------
 
     def prefetch(self, keys: Iterable[K]) -> None:
         """Prepare for ``get`` with these keys, which is faster than one after the other."""
-        self._committed.prefetch(keys)
+        if self._committed.entry_bytes:
+            try:
+                places = [self._key.encode(key) for key in set(keys) if key is not None]
+            except Exception:  # ``get`` raises it for the right record
+                return
+            self._committed.prefetch(place for place in places if place not in self._now)
 
     def load(self, records: Iterable[Change]) -> None:
         """Apply records of the changelog. A value of None removes the key."""
@@ -153,13 +315,12 @@ class Store(Generic[K, V]):
 
     def changes(self) -> list[Change]:
         """Return the records that bring the changelog from the last commit to the present state."""
-        found: list[Change] = []
-        for key, value in self._now.items():
-            data = None if value is NOTHING else self._value.encode(value)
-            if key not in self._lent or data != self._lent[key]:
-                found.append((self._key.encode(key), data))
-        self._changes = found
-        return found
+        self._settle(True)
+        encode = self._value.encode
+        self._changes = [
+            (place, held if held is None or type(held) is bytes else encode(held)) for place, held in self._now.items()
+        ]
+        return self._changes
 
     @property
     def changed_bytes(self) -> float:
@@ -168,14 +329,12 @@ class Store(Generic[K, V]):
 
     def commit(self) -> None:
         """Note that the present state is durable. The last call of ``changes`` has returned it."""
-        if self._now:
-            self._committed.commit(self._now, self.changes() if self._changes is None else self._changes)
+        if changes := (self.changes() if self._changes is None else self._changes):
+            self._committed.commit(changes)
         self._end()
 
     def roll_back(self) -> None:
         """Return to the state at the last commit."""
-        for key, data in self._lent.items():
-            self._committed.restore(key, data)
         self._size = None
         self._end()
 
@@ -186,9 +345,21 @@ class Store(Generic[K, V]):
         self.is_changed = False
 
 
-def _is_fixed(value: Any) -> bool:
-    """Return whether a value cannot change in place."""
-    kind = type(value)
-    if kind in (tuple, frozenset):
-        return all(map(_is_fixed, value))
-    return kind in _FIXED or bool(getattr(getattr(kind, "__struct_config__", None), "frozen", False))
+class _Items(ItemsView[K, V]):
+    """The entries of a store. Programs may also call ``next`` with it."""
+
+    def __init__(self, store: Store[K, V]) -> None:
+        super().__init__(store)
+        self._store = store
+        self._rest: Iterator[tuple[K, V]] | None = None
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        if self._rest is not None:
+            return self._rest
+        store = self._store
+        found = ((place, store._read(place)) for place in store.places())
+        return ((store.spec.read_key(place), value) for place, value in found if value is not None)
+
+    def __next__(self) -> tuple[K, V]:
+        self._rest = iter(self)
+        return next(self._rest)

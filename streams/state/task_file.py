@@ -182,7 +182,7 @@ class TaskFile:
 
     def layer(self, spec: StoreSpec) -> Committed:
         """See Storage.layer."""
-        layer = OnDisk(self, _table(spec.changelog), *spec.codecs, self._memory)
+        layer = OnDisk(self, _table(spec.changelog), self._memory)
         self.layers.append(layer)
         return layer
 

@@ -22,6 +22,10 @@ INCOMPLETE = "ottla.streams.incomplete"
 """The header of a dead letter that lacks parts of its record, which its topic does not accept."""
 
 
+class RecordFailed(Exception):
+    """Ends the savepoint of an earlier step, after ``on_error`` has dealt with the record. See ``savepoints``."""
+
+
 class Failures:
     """Decides about the failed records of one task. After ``stopped`` is set, the task handles nothing more."""
 
@@ -37,6 +41,7 @@ class Failures:
         self._dead_letters = dead_letters
         self._counts = {} if counts is None else counts
         self.stopped: StepFailed | None = None
+        self.undoes = False  # whether ``handle`` raises RecordFailed
 
     def handle(self, step: str, record: Origin, error: Exception, on_error: OnError, attempts: int = 1) -> None:
         """Do what ``on_error`` says about a record for which a step has failed."""
@@ -59,6 +64,8 @@ class Failures:
         elif action == "stop" and self.stopped is None:
             self.stopped = StepFailed(step, record, error)
             self.stopped.__cause__ = error
+        if self.undoes and not isinstance(error, MissingKey):
+            raise RecordFailed
 
     def bury(self, step: str, record: Origin, kind: str, message: str, attempts: int, trace: str = "") -> None:
         """Send the original record to the topic of dead letters. The first headers are those of Kafka Streams."""

@@ -5,6 +5,7 @@ from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 from ..rows import Record, Rows, Timer
+from ..values import IMMUTABLE, copied
 
 Function = Callable[[Any], Any]
 
@@ -63,12 +64,17 @@ def _processed(results: Sequence[list[Any]], rows: Rows) -> Rows:
 
 
 def _listed(results: Iterable[Any] | None) -> list[Any]:
-    """Return all results of one call. A single value by mistake would be taken apart, so that is an error."""
+    """Return all results of one call. A single value by mistake would be taken apart, so that is an error.
+
+    The results are copies: they may share parts, and a generator may change what it has yielded.
+    """
     if results is None:
         return []
+    if type(results) is list and IMMUTABLE.issuperset(map(type, results)):
+        return results.copy()
     if isinstance(results, str | bytes | dict | Record | Timer) or not isinstance(results, Iterable):
         raise TypeError(f"the function returned {type(results).__name__}; it must yield or return a list of results")
-    return list(results)
+    return list(map(copied, results))
 
 
 MAP = Operation("map", _mapped)

@@ -2,13 +2,16 @@
 
 import logging
 import time
-from collections.abc import Sequence
-from itertools import islice
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from itertools import islice, repeat
 from typing import Any
 
-from ..errors import OnError
+from ..errors import OnError, StoreUnreadable
 from ..rows import Rows
+from .failures import RecordFailed
 from .operations import Function, Operation
+from .savepoints import DeferredOutputs
 from .step import Step, TaskParts
 
 log = logging.getLogger("ottla.streams")
@@ -18,12 +21,16 @@ SLOW_S = 1.0
 
 
 class PlainStep(Step):
-    """Calls a function for each row, in order."""
+    """Calls a function for each row, in order. In a subclass, each call has a savepoint unless it ``is_stateless``."""
+
+    is_stateless = False
 
     def __init__(
         self, name: str, parts: TaskParts, operation: Operation, function: Function, on_error: OnError | None = None
     ) -> None:
         super().__init__(name, parts)
+        if type(self) is PlainStep:
+            self.is_stateless = self.is_undoable = True
         self._operation = operation
         self._on_error = parts.on_error if on_error is None else on_error
         finish = operation.finish
@@ -45,10 +52,17 @@ class PlainStep(Step):
         failed: list[int] = []
         began_s = time.perf_counter()
         while (place := len(results) + len(failed)) < len(column):
+            arguments = islice(column, place, None)
             try:
-                results.extend(map(self._function, islice(column, place, None)))
+                if self.is_stateless:
+                    results.extend(map(self._function, arguments))
+                else:
+                    times = islice(rows.times, place, None)
+                    results.extend(map(self._parts.journal.call, repeat(self._function), arguments, times))
                 if len(results) + len(failed) < len(column):
                     raise RuntimeError("the function raised StopIteration")
+            except StoreUnreadable:  # no fault of the record
+                raise
             except Exception as error:
                 place = len(results) + len(failed)
                 self._counts.errors += 1
@@ -67,3 +81,49 @@ class PlainStep(Step):
                 seconds / len(column),
             )
         return results, rows.without(failed) if failed else rows
+
+    # --- records that fail in a later step ---------------------------------------------------------------------------
+
+    @property
+    def survives_errors(self) -> bool:
+        """See Step.survives_errors."""
+        return self._on_error != "stop"
+
+    @cached_property
+    def _may_fail_later(self) -> bool:
+        waiting = list(self.outputs)
+        while waiting:
+            if (step := waiting.pop()).is_undoable:
+                if step.survives_errors:
+                    return True
+                waiting += step.outputs
+        return False
+
+    def _atomically(self, handle: Callable[[Rows], None], rows: Rows) -> None:
+        """Call ``handle``, which changes stores and passes on results. A row that fails in a later step is undone."""
+        parts, journal, failures = self._parts, self._parts.journal, self._parts.failures
+        if journal.deferred is not None or not self._may_fail_later:
+            handle(rows)
+            return
+        outputs, held = parts.outputs, DeferredOutputs()
+        parts.outputs = held
+        try:
+            for place, time_ms in enumerate(rows.times):
+                row = Rows._make([*(column[place : place + 1] for column in rows[:5]), *rows[5:]])
+                sent = len(held.sent)
+                deferred = journal.deferred = []
+                failures.undoes = True
+                try:
+                    journal.call(handle, row, time_ms)
+                except RecordFailed:
+                    del held.sent[sent:]
+                    deferred.clear()
+                finally:
+                    journal.deferred, failures.undoes = None, False
+                if failures.stopped is not None:
+                    break
+                for step, later in deferred:
+                    step.feed(later)
+        finally:
+            parts.outputs = outputs
+        held.flush(outputs)

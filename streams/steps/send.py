@@ -27,6 +27,9 @@ class SendStep(PlainStep):
     Nothing is sent that the topic would refuse: see ``topic_limits``.
     """
 
+    is_stateless = is_undoable = True
+    changes_values = False
+
     def __init__(
         self, name: str, parts: TaskParts, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
     ) -> None:

@@ -31,6 +31,8 @@ class Input(NamedTuple):
 class SourceStep(PlainStep):
     """Decodes the records of one partition of a topic."""
 
+    is_stateless = True
+
     def __init__(self, name: str, parts: TaskParts, given: Input) -> None:
         super().__init__(name, parts, MAP, bytes)
         self._decoders: list[tuple[Function, Operation, int]] = []

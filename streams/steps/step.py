@@ -9,8 +9,10 @@ from ..errors import OnError, SharedValueChanged
 from ..event_time import IDLE, NEVER
 from ..outputs import Outputs
 from ..rows import Origin, Rows
+from ..values import copied_all
 from .counts import Counts
 from .failures import Failures
+from .savepoints import Journal
 from .topic_limits import TopicLimits
 
 if TYPE_CHECKING:
@@ -47,12 +49,20 @@ class TaskParts:
     tasks_before: Mapping[str, int] = field(default_factory=dict)
     whole: "Mapping[str, WholeTable]" = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
+    journal: Journal = field(default_factory=Journal)
 
     def store(self, spec: "StoreSpec") -> "Store[Any, Any]":
         """Return the task's part of a store."""
+        from ..state.expiry import Expiry
         from ..state.store import Store
 
-        return self.stores.setdefault(spec.name, Store(spec))
+        store = self.stores.setdefault(spec.name, Store(spec))
+        if store.journal is not self.journal:
+            store.journal = self.journal
+            store.message_bytes_max = self.limits.of(spec.changelog).max_message_bytes
+            if spec.ttl_ms:
+                store.expiry = Expiry(store, self.store(spec.write_times))
+        return store
 
     def counts_of(self, step: str) -> Counts:
         """Return the counts of a step, which all tasks of a worker share."""
@@ -64,6 +74,11 @@ class Step(ABC):
 
     ``time_ms`` is the event time that the step has reached, or NEVER. ``ways`` is the number of steps before it.
     """
+
+    changes_values = True
+    """Whether the step, or one behind it, may change its keys and values in place."""
+    is_undoable = False
+    """Whether ``feed`` has no effects but on stores, outputs and the next steps. See ``savepoints``."""
 
     def __init__(self, name: str, parts: TaskParts) -> None:
         self.name = name
@@ -83,22 +98,32 @@ class Step(ABC):
         self._counts.drop(self.name, reason, count, record, detail)
 
     def pass_on(self, rows: Rows) -> None:
-        """Give rows to the next steps."""
-        if not rows.values:
+        """Give rows to the next steps. Each branch gets values of its own."""
+        outputs = self.outputs
+        if not rows.values or not outputs:
             return
-        if self._parts.is_test and len(self.outputs) > 1:
-            self._pass_on_checked(rows)
-            return
-        for step in self.outputs:
-            step.feed(rows)
+        if len(outputs) > 1:
+            before = repr(rows.values) if self._parts.is_test else ""
+            for step in outputs[:-1]:
+                if not step.changes_values:
+                    self._give(step, rows)
+                    continue
+                self._give(step, rows._replace(keys=copied_all(rows.keys), values=copied_all(rows.values)))
+                if before and repr(rows.values) != before:
+                    raise SharedValueChanged(step.name)
+        self._give(outputs[-1], rows)
 
-    def _pass_on_checked(self, rows: Rows) -> None:
-        """Do the same in a test, and notice if one branch changes values that the others get, too."""
-        before = repr(rows.values)
-        for step in self.outputs:
+    def _give(self, step: "Step", rows: Rows) -> None:
+        deferred = self._parts.journal.deferred
+        if deferred is None or step.is_undoable:
             step.feed(rows)
-            if repr(rows.values) != before:
-                raise SharedValueChanged(step.name)
+        else:
+            deferred.append((step, rows))
+
+    @property
+    def survives_errors(self) -> bool:
+        """Whether the worker may go on after a record has failed in this step."""
+        return False
 
     # --- event time --------------------------------------------------------------------------------------------------
 
@@ -148,6 +173,8 @@ class Step(ABC):
 
 class Junction(Step):
     """Passes on all rows, for example of merged streams."""
+
+    is_undoable = True
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""

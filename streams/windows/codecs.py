@@ -7,6 +7,8 @@ from typing import Any
 from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
+from ..state.codecs import Bounded, bound_of
+
 LENGTH, SIZE = 4, 8
 _CHANGE = struct.Struct(">qQ")
 CHANGES: Codec[Any] = FunctionCodec(lambda given: _CHANGE.pack(*given), _CHANGE.unpack)
@@ -30,7 +32,12 @@ def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
         numbers = (int.from_bytes(data[begin : begin + SIZE], "big") for begin in range(0, SIZE * count, SIZE))
         return (*numbers, rest if codec is None else codec.decode(rest))
 
-    return FunctionCodec(encode, decode)
+    def bound(given: tuple[Any, ...]) -> int | None:
+        size = bound_of_rest(given[-1]) if given[-1] is not None and min(given[:-1]) >= 0 else None
+        return None if size is None else SIZE * count + size
+
+    bound_of_rest = bound_of(codec)
+    return Bounded(encode, decode, bound)
 
 
 # A window is found by its start and its key. Those of one key follow each other, so that a query finds them:

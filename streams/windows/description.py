@@ -9,10 +9,11 @@ from ottla.client.durations import Duration
 from ottla.client.serializers import codec_for
 
 from ..aggregates import Aggregate, Field, Top, calculating
-from ..building import BYTES, UNKNOWN, Inferred, Types, inferred
+from ..building import UNKNOWN, Inferred, Types, inferred
 from ..durations import duration_or_zero_ms
 from ..graph import Node
 from ..options import Options, on_error_with_store
+from ..state.codecs import BYTES
 from ..state.folds import Fold, aggregating, counting, reducing
 from ..steps.operations import KEY_BY, PROCESS
 from ..steps.step import Step, TaskParts

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from ottla.client import Codec
 
-from ..errors import MissingKey, OnError
+from ..errors import MissingKey, OnError, StoreUnreadable
 from ..event_time import IDLE
 from ..rows import Rows, made_rows
 from ..state.folds import Fold
@@ -24,6 +24,7 @@ from ..state.store import Store, StoreSpec
 from ..steps.operations import MAP
 from ..steps.plain import PlainStep
 from ..steps.step import TaskParts
+from ..values import copied_all
 from .codecs import key_order
 from .kinds import Counted, Kind
 from .ports import LATE, Port, Ports, Result, WindowKey, ports_among
@@ -108,7 +109,7 @@ class WindowStep(PlainStep):
                 for given, time_ms in zip(late.headers, late.times, strict=True)
             ]
             for port in self._ports.late:
-                port.feed(late._replace(headers=headers))
+                port.feed(late._replace(values=copied_all(late.values), headers=headers))
 
     # --- results -----------------------------------------------------------------------------------------------------
 
@@ -120,6 +121,8 @@ class WindowStep(PlainStep):
         """Return the present result of a window, or None if a function of the fold fails. ``on_error`` applies then."""
         try:
             return self._result(window)
+        except StoreUnreadable:
+            raise
         except Exception as error:
             self._counts.errors += 1
             origin = made_rows(self.name, [window[1]], [None], [max(0, window[0])], [()]).origin(0)

@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -306,16 +307,16 @@ def test_wrong_options_are_refused_where_they_are_written(function: Any, options
 
 
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
-def test_a_branch_that_changes_shared_values_fails_the_test(guarantee: Any) -> None:
+def test_a_branch_that_changes_what_cannot_be_copied_fails_the_test(guarantee: Any) -> None:
     app = App("shared", guarantee=guarantee)
-    lists = app.stream("in", value=list)
-    lists.map(list.sort, name="sort").to("sorted")
-    lists.map(len).to("lengths")
+    lists = app.stream("in", value=list).map(lambda items: SimpleNamespace(items=items, lock=threading.Lock()))
+    lists.map(lambda held: held.items.sort(), name="sort").to("sorted")
+    lists.map(lambda held: len(held.items)).to("lengths")
     with app.test() as world:
         world.send("in", [1, 2])
         world.read("lengths")  # nothing has changed
         world.send("in", [2, 1])
-        with pytest.raises(OttlaError, match="sort, or a step behind it, changes its values in place"):
+        with pytest.raises(OttlaError, match="sort, or a step behind it, changes a value in place"):
             world.read("lengths")
 
 

@@ -1,0 +1,152 @@
+"""The codecs of stores and repartition topics: a value reads back with the types that it had.
+
+A value that plain JSON returns unchanged is stored as plain JSON, as in a topic. Any other has the tagged encoding
+behind a zero byte, which JSON never contains. A key keeps its plain JSON in front, because that decides its partition:
+
+    value: | JSON |  or  | 0 | tagged |
+    key:   | JSON |  or  | JSON, or nothing | 0 | tagged |
+
+Codecs that a program brings, and those of str, int, float and UUID, are used as they are.
+"""
+
+import typing
+from collections.abc import Callable
+from types import UnionType
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ottla.client import Codec, ConfigError
+from ottla.client.serializers import FunctionCodec, JsonCodec, codec_for
+
+from ..values import JSON_SCALARS, is_same
+from .tagged import INT_END, Tagged, fits, is_storable
+
+MARK = b"\0"
+_TEXT = frozenset({str})
+_UNTYPED = (Any, object, dict, list)
+_sorted_json = msgspec.json.Encoder(order="deterministic").encode
+
+
+def _only_bytes(value: Any) -> bytes:
+    if not isinstance(value, bytes | bytearray | memoryview):
+        raise TypeError(f"{value!r:.100} is not of type bytes")
+    return bytes(value)
+
+
+BYTES: Codec[Any] = FunctionCodec(_only_bytes, bytes)
+
+
+class Bounded(NamedTuple):
+    """A codec that lets a store keep some values as they are until the commit, which is the fast path.
+
+    ``bound`` returns the most bytes that a value needs, if it is immutable and certain to read back the same. For all
+    other values it returns None.
+    """
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+    bound: Callable[[Any], int | None]
+
+
+def bound_of(codec: Codec[Any] | None) -> Callable[[Any], int | None]:
+    """Return ``Bounded.bound`` for any codec."""
+    if isinstance(codec, Bounded):
+        return codec.bound
+    if codec is codec_for(int):
+        return lambda value: 8 if type(value) is int and -INT_END <= value < INT_END else None
+    if codec is codec_for(float):
+        return lambda value: 8 if type(value) is float else None
+    return lambda value: None
+
+
+class ExactCodec:
+    """The codec for a type that topics have as JSON. ``plain`` is the codec of such topics, if there is one."""
+
+    def __init__(self, declared: Any, plain: JsonCodec[Any] | None = None, *, is_key: bool = False) -> None:
+        self._declared = declared
+        self._is_key = is_key
+        self._is_untyped = declared in _UNTYPED
+        self._tagged = Tagged(declared)
+        self._write: Callable[[Any], bytes] = msgspec.json.encode if plain is None else plain.write
+        if is_key and self._write is msgspec.json.encode:
+            self._write = _sorted_json  # the order of a set differs between processes
+        self._read = _reader(declared) if plain is None else plain.decode
+        kind = typing.get_origin(declared) or declared
+        self._kind = kind if isinstance(kind, type) and kind not in (Any, UnionType, typing.Annotated) else object
+
+    def encode(self, value: Any, /) -> bytes:
+        """See Codec.encode."""
+        if not isinstance(value, self._kind) and not fits(value, self._declared):
+            raise TypeError(f"{value!r:.100} is not of type {getattr(self._declared, '__name__', self._declared)}")
+        data = b""
+        try:
+            written = self._write(value)
+            if self._is_untyped and b"null" not in written and _has_json_types(value):  # inf and nan become null
+                return written
+            back = self._read(written)
+            if is_same(back, value):
+                return written
+            if self._is_key:
+                hash(back)
+                data = written
+        except Exception as error:  # pydantic has errors of its own
+            if not fits(value, self._declared):
+                raise TypeError(f"{value!r:.100} does not fit its type: {error}") from error
+        return data + MARK + self._tagged.encode(value, is_key=self._is_key)
+
+    def decode(self, data: bytes, /) -> Any:
+        """See Codec.decode."""
+        begin = data.find(MARK) + 1 if self._is_key else data.startswith(MARK)
+        if not begin:
+            return self._read(data)
+        value = self._tagged.decode(data[begin:])
+        if not fits(value, self._declared):
+            self._read(self._write(value))  # raises if the type has changed since ``encode`` accepted the value
+        return value
+
+
+def _reader(declared: Any) -> Callable[[bytes], Any]:
+    try:
+        return msgspec.json.Decoder(declared).decode
+    except TypeError as error:
+        why = str(error)
+
+    def refuse(data: bytes) -> Any:
+        raise ValueError(why)
+
+    return refuse
+
+
+def _has_json_types(value: Any) -> bool:
+    kind = type(value)
+    if kind is dict:
+        if not _TEXT.issuperset(map(type, value)):
+            return False
+        value = value.values()
+    elif kind is not list:
+        return kind in JSON_SCALARS
+    return JSON_SCALARS.issuperset(map(type, value)) or all(map(_has_json_types, value))
+
+
+def exact(codec: Codec[Any] | None, what: str = "value") -> Codec[Any] | None:
+    """Return the codec that stores use in place of a topic's codec. ``what`` is "key" or "value"."""
+    return ExactCodec(codec.kind, codec, is_key=what == "key") if isinstance(codec, JsonCodec) else codec
+
+
+def store_codec(given: Any, what: str = "value") -> Codec[Any] | None:
+    """Return the codec of a store for a type or codec, or None for bytes. Raises ConfigError.
+
+    Stores also take types that topics do not, such as Decimal, set or object.
+    """
+    try:
+        return exact(codec_for(given, what), what)
+    except ConfigError:
+        if given in _UNTYPED or isinstance(given, UnionType) or is_storable(typing.get_origin(given) or given):
+            return ExactCodec(given, is_key=what == "key")
+        raise
+
+
+def plain_key(codec: Codec[Any] | None, data: bytes) -> bytes:
+    """Return the part of an encoded key that decides its partition."""
+    return (data.partition(MARK)[0] or data) if isinstance(codec, ExactCodec) else data

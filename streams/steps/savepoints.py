@@ -1,0 +1,88 @@
+"""Savepoints: a record that fails leaves no change in any store.
+
+Each call of a function in a step with state runs in a savepoint. Stores add to the task's ``Journal`` how to undo each
+write, and an error undoes those since the savepoint.
+
+A record can also fail in a later step, as in ``count("n").map(f)``. If that would not stop the worker, the step with
+the store handles one record at a time, and its savepoint includes the steps behind it that can be undone. What cannot
+be undone is deferred until the record has passed them: sends, and rows for steps that keep them, such as windows.
+"""
+
+from collections.abc import Callable
+from itertools import chain, groupby
+from typing import TYPE_CHECKING, Any
+
+from ..event_time import NEVER
+from ..outputs import Outputs
+from ..rows import Rows
+
+if TYPE_CHECKING:
+    from .step import Step
+
+
+class Journal:
+    """The undo log of one task.
+
+    ``time_ms`` is the event time of the record in the innermost savepoint, or NEVER. ``lenders`` has a callback for
+    each store whose values the present function may have changed in place. ``deferred`` is a list while a savepoint
+    includes later steps.
+    """
+
+    def __init__(self) -> None:
+        self.time_ms = NEVER
+        self.depth = 0
+        self.undos: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
+        self.lenders: list[Callable[[bool], None]] = []
+        self.deferred: list[tuple[Step, Rows]] | None = None
+
+    def on_undo(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Call a function if the present record fails. For state that a step has beside its stores."""
+        if self.depth:
+            self.undos.append((function, arguments))
+
+    def call(self, function: Callable[[Any], Any], argument: Any, time_ms: int) -> Any:
+        """Call a function in a savepoint, for a record of this event time."""
+        undos, lenders, outer_ms = self.undos, self.lenders, self.time_ms
+        savepoint = len(undos)
+        self.time_ms = time_ms
+        self.depth += 1
+        try:
+            result = function(argument)
+            while lenders:
+                lenders.pop()(True)
+        except BaseException:
+            while lenders:
+                lenders.pop()(False)
+            while len(undos) > savepoint:
+                undo, arguments = undos.pop()
+                undo(*arguments)
+            raise
+        finally:
+            self.time_ms = outer_ms
+            self.depth -= 1
+            if not self.depth:
+                undos.clear()
+        return result
+
+
+class DeferredOutputs:
+    """Collects sends, so that those of a record that fails can be taken back. See ``Outputs``."""
+
+    def __init__(self) -> None:
+        self.sent: list[tuple[str, Rows, Rows, int | None]] = []
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        """See Outputs.send."""
+        self.sent.append((topic, encoded, rows, partition))
+
+    def flush(self, outputs: Outputs) -> None:
+        """Send everything in as few calls as possible. The records of each topic keep their order."""
+        self.sent.sort(key=lambda sent: sent[0])
+        for (topic, partition, _), group in groupby(self.sent, key=lambda sent: (sent[0], sent[3], id(sent[2].batch))):
+            _, encoded, rows, _ = zip(*group, strict=True)
+            outputs.send(topic, _joined(encoded), _joined(rows), partition)
+
+
+def _joined(parts: tuple[Rows, ...]) -> Rows:
+    columns = (list(chain.from_iterable(part[number] for part in parts)) for number in range(5))
+    return Rows._make((*columns, *parts[0][5:]))
