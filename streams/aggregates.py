@@ -393,7 +393,7 @@ def calculating(figures: Mapping[str, Aggregate]) -> Fold:
         return {name: part.result(each) for (name, part), each in zip(figures.items(), state, strict=True)}
 
     names = (f"{name}={type(figure).__name__}" for name, figure in figures.items())
-    return Fold(add, merge, _codec(parts), result, name=f"agg {', '.join(names)}")
+    return Fold(add, merge, _codec(parts), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
 
 
 def _codec(parts: tuple[Aggregate, ...]) -> Bounded:

@@ -45,11 +45,9 @@ class Inferred(NamedTuple):
     decode: Callable[[bytes], Any]
 
 
-def inferred(fold: Fold) -> Any:
+def inferred(fold: Fold) -> Codec[Any]:
     """Return the codec of a fold's results, so that stores behind it need no type."""
-    if fold.name.startswith("agg "):
-        return UNKNOWN
-    codec = fold.codec or BYTES
+    codec = fold.result_codec or fold.codec or BYTES
     return Inferred(codec.encode, codec.decode)
 
 

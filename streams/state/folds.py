@@ -27,6 +27,7 @@ class Fold(NamedTuple):
     result: Callable[[Any], Any] = lambda state: state
     counts: bool = False
     name: str = ""
+    result_codec: Codec[Any] | None = None  # if results are not states
 
 
 def counting() -> Fold:

@@ -73,7 +73,7 @@ class PlainStep(Step):
                 failed.append(place)
         seconds = time.perf_counter() - began_s
         self._counts.seconds += seconds
-        if seconds > SLOW_S * len(column) and not self._counts.is_slow:
+        if column and seconds > SLOW_S * len(column) and not self._counts.is_slow:
             self._counts.is_slow = True
             log.warning(
                 "%s took %.1f s for a record, and nothing else ran meanwhile. Use async def for it, or threads=8.",

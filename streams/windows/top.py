@@ -34,17 +34,17 @@ def ranking(top: Top, key: Codec[Any], pair: Codec[Pair]) -> Fold:
     """Return the fold that keeps the largest pairs. Of equal results, that with the smaller encoded key comes first."""
     order = key_order(key)
 
-    def add(state: tuple[Pair, ...] | None, given: Pair) -> tuple[Pair, ...]:
+    def add(state: list[Pair] | None, given: Pair) -> list[Pair]:
         by_key = sorted((*(state or ()), given), key=lambda each: order(each[0]))
-        return tuple(each for _, each in top.largest([(top.of(each[1]), each) for each in by_key]))
+        return [each for _, each in top.largest([(top.of(each[1]), each) for each in by_key])]
 
-    def encode(state: tuple[Pair, ...]) -> bytes:
+    def encode(state: list[Pair]) -> bytes:
         return msgspec.msgpack.encode([pair.encode(each) for each in state])
 
-    def decode(data: bytes) -> tuple[Pair, ...]:
-        return tuple(map(pair.decode, msgspec.msgpack.decode(data)))
+    def decode(data: bytes) -> list[Pair]:
+        return list(map(pair.decode, msgspec.msgpack.decode(data)))
 
-    return Fold(add, None, FunctionCodec(encode, decode), list, name="top")
+    return Fold(add, None, FunctionCodec(encode, decode), name="top")
 
 
 def window_of_final(kind: Fixed | Calendar) -> Callable[[int], Sequence[int]]:
