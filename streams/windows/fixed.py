@@ -93,6 +93,12 @@ class FixedWindows(_KnownEnds):
 
     def _add(self, time_ms: int, key: Any, value: Any) -> int:
         starts, store, add = self._starts_of(time_ms), self._store, self._fold.add
+        if len(starts) == 1 and value is not None and key in self._open.get(starts[0], ()):  # the fast path
+            window = starts[0], key
+            store[window] = add(store[window], value)
+            if self._changes is not None:
+                self._changed(window, time_ms)
+            return ADDED
         states = [(start, add(store.get((start, key)), value)) for start in starts if not self._is_closed(start)]
         if not states:
             return TOO_LATE
