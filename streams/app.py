@@ -153,24 +153,34 @@ class App(Queries):
         value: TopicKind[V],
         history: Duration | None = None,
         everywhere: bool = False,
+        ttl: Duration | None = None,
     ) -> Table[K, V]:
         """Read a topic as a table: the newest value of each key. Raises ConfigError.
 
         With ``history``, such as "1d", a stream finds the value of the time of its records, even if these are late.
         With ``everywhere``, each worker reads the whole table, so that any record can find its partner in it.
+        With ``ttl``, a key is removed so long after its last record, in event time.
         """
         check_name("topic", topic)
         if everywhere and history is not None:
             raise ConfigError("a table that is everywhere has no history.", hint="Leave out one of the two options.")
+        if everywhere and ttl is not None:
+            raise ConfigError("a table that is everywhere has no ttl.", hint="Leave out one of the two options.")
         keys, values = codec_of_topic(key, topic, "key"), codec_of_topic(value, topic, "value")
         if everywhere:
             return whole_table(self.graph, WholeSpec(topic, keys, values))
         stream = read_topic(self.graph, Input(topic, keys, values))
-        return keep_table(stream, topic, 0 if history is None else duration_ms("history", history))
+        return keep_table(stream, topic, 0 if history is None else duration_ms("history", history), ttl)
 
-    def store(self, name: str, *, key: type[K] | Codec[K], value: type[V] | Codec[V]) -> "StoreOf[K, V]":
-        """Describe a store for ``process``: a dictionary that survives its worker. Raises ConfigError."""
-        return StoreOf(self.graph.add_store(name, store_codec(key, "key"), store_codec(value), lends=True))
+    def store(
+        self, name: str, *, key: type[K] | Codec[K], value: type[V] | Codec[V], ttl: Duration | None = None
+    ) -> "StoreOf[K, V]":
+        """Describe a store for ``process``: a dictionary that survives its worker. Raises ConfigError.
+
+        With ``ttl``, such as "1d", an entry expires so long after its last write, in event time: later records do not
+        see it, and it is deleted once the watermark has passed.
+        """
+        return StoreOf(self.graph.add_store(name, store_codec(key, "key"), store_codec(value), lends=True, ttl=ttl))
 
     def resource(self, make: Callable[[], AsyncIterator[T]]) -> "Resource[T]":
         """Decorate an asynchronous generator that opens something, yields it once, and closes it.

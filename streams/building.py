@@ -62,8 +62,11 @@ class Building:
     def _then(self, operation: Operation, function: Any, options: Options, types: Types) -> "Stream[Any, Any]":
         return self._with(step_name(operation, function, options), step_maker(operation, function, options), types)
 
-    def _with(self, name: str, make: Callable[[str, TaskParts], Step], types: Types) -> "Stream[Any, Any]":
+    def _with(
+        self, name: str, make: Callable[[str, TaskParts], Step], types: Types, uses: Sequence[StoreSpec] = ()
+    ) -> "Stream[Any, Any]":
         node = Node(self._graph.name(name), make)
+        self._graph.expire_behind(node, uses)
         self._node.outputs.append(node)
         return stream_of(self._graph, node, types)
 

@@ -6,12 +6,17 @@ topics of a unit have equally many partitions.
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from ottla.client import Codec, ConfigError
+from ottla.client.durations import Duration
+from ottla.client.serializers import codec_for
 
+from .durations import duration_ms
 from .joins.everywhere import WholeSpec
 from .names import check_name
+from .state.expiry import WRITE_TIMES, ExpiryStep
 from .state.grouped import Grouped
 from .state.store import StoreSpec
 from .steps.source import SourceStep
@@ -56,6 +61,7 @@ class Graph:
         self.whole: dict[str, WholeSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
         self.follows_time = False
+        self._expiries: dict[str, Node] = {}  # the steps that delete expired entries, by store
         self._names: set[str] = set()
         self._joined: dict[str, str] = {}  # leads from each topic of a unit but one to another
 
@@ -81,20 +87,42 @@ class Graph:
         meaning: str = "",
         grouped: Grouped | None = None,
         lends: bool = False,
+        framing: Codec[Any] | None = None,
+        ttl: Duration | None = None,
     ) -> StoreSpec:
         """Describe a store: see StoreSpec. Raises ConfigError if there is one of this name."""
         check_name("the name of a store", name)
         if name in self.stores:
             raise ConfigError(f"there are two stores with the name {name}.", hint="Give each a name of its own.")
         spec = StoreSpec(
-            name, f"{self.app}-{name}-changelog", key, value, keeps_times, meaning=meaning, grouped=grouped, lends=lends
+            name,
+            f"{self.app}-{name}-changelog",
+            key,
+            value,
+            keeps_times,
+            meaning=meaning,
+            grouped=grouped,
+            lends=lends,
+            framing=framing,
         )
+        if ttl is not None:
+            ttl_ms, times = duration_ms("ttl", ttl), f"{name}{WRITE_TIMES}"
+            write_times = self.add_store(times, None, codec_for(int), keeps_times=True, meaning="write times")
+            spec = spec._replace(ttl_ms=ttl_ms, write_times=write_times)
+            self._expiries[name] = Node(self.name(f"expiry of {name}"), partial(ExpiryStep, spec=spec))
+            self.follows_time = True
         self.stores[name] = spec if result is None else spec._replace(result=result)
         return self.stores[name]
 
     def place_store(self, spec: StoreSpec, topic: str) -> None:
         """Note that the records of a topic use a store."""
         self.join(self.changelogs.setdefault(spec.changelog, topic), topic)
+        if spec.ttl_ms:
+            self.place_store(spec.write_times, topic)
+
+    def expire_behind(self, node: Node, specs: Iterable[StoreSpec]) -> None:
+        """Note that a step uses these stores. An entry with a ttl is deleted once all such steps have passed it."""
+        node.outputs += [self._expiries[name] for name in sorted({spec.name for spec in specs if spec.ttl_ms})]
 
     @property
     def has_state(self) -> bool:

@@ -113,7 +113,7 @@ class Stream(Building, Generic[K, V]):
         name = step_name(PROCESS, function, options)
         if on_time is None:
             make = partial(ProcessStep, function=function, specs=specs, on_error=on_error)
-            return self._placed(specs)._with(name, make, Types())
+            return self._placed(specs)._with(name, make, Types(), specs)
         on_error_with_store("on_time", on_time, options)
         codecs = timer_codecs(*self._codecs(f"{specs[0].name}{TIMERS}"))
         shown = ShownTimers(self._types.key)
@@ -123,7 +123,7 @@ class Stream(Building, Generic[K, V]):
         self._graph.follows_time = True
         placed = self._placed((*specs, timers))
         timed = partial(TimedProcess, function=function, on_time=on_time, specs=specs, timers=timers, on_error=on_error)
-        return placed._with(name, timed, Types())
+        return placed._with(name, timed, Types(), specs)
 
     @overload
     def join(
@@ -208,7 +208,12 @@ class Stream(Building, Generic[K, V]):
         return join(self, other, function, (True, True), JoinOptions(None, within, grace, name, on_error, window))
 
     def table(
-        self, store: str, *, history: Duration | None = None, value: type[V] | Codec[V] | None = None
+        self,
+        store: str,
+        *,
+        history: Duration | None = None,
+        ttl: Duration | None = None,
+        value: type[V] | Codec[V] | None = None,
     ) -> Table[K, V]:
         """Keep the newest value of each key in ``store``, as a table for other streams. See App.table.
 
@@ -216,7 +221,7 @@ class Stream(Building, Generic[K, V]):
         """
         types = self._types if value is None else self._types._replace(value=store_codec(value))
         return keep_table(
-            self._behind(self._node, types), store, 0 if history is None else duration_ms("history", history)
+            self._behind(self._node, types), store, 0 if history is None else duration_ms("history", history), ttl
         )
 
     def merge(self, *others: "Stream[K, V]") -> "Stream[K, V]":
@@ -241,19 +246,28 @@ class Stream(Building, Generic[K, V]):
 
     # --- state -------------------------------------------------------------------------------------------------------
 
-    def count(self, store: str, **options: Unpack[Options]) -> "Stream[K, int]":
-        """Count the records of each key in ``store``, and go on with the new counts."""
-        return self._folded(store, counting(), options, without_values=True)
+    def count(self, store: str, *, ttl: Duration | None = None, **options: Unpack[Options]) -> "Stream[K, int]":
+        """Count the records of each key in ``store``, and go on with the new counts.
+
+        With ``ttl``, a key begins anew after so long without a record, in event time. See App.store.
+        """
+        return self._folded(store, counting(), options, ttl, without_values=True)
 
     def reduce(
-        self, store: str, function: Callable[[V, V], V], *, value: type[V] | Codec[V], **options: Unpack[Options]
+        self,
+        store: str,
+        function: Callable[[V, V], V],
+        *,
+        value: type[V] | Codec[V],
+        ttl: Duration | None = None,
+        **options: Unpack[Options],
     ) -> "Stream[K, V]":
         """Combine all values of each key: ``function`` gets the result so far and the next value.
 
         ``value`` is the type or codec of the results in ``store``. The stream goes on with each new result.
         """
         on_error_with_store("reduce", function, options)
-        return self._folded(store, reducing(function, value), options)
+        return self._folded(store, reducing(function, value), options, ttl)
 
     def aggregate(
         self,
@@ -262,6 +276,7 @@ class Stream(Building, Generic[K, V]):
         function: Callable[[W, V], W],
         *,
         value: type[W] | Codec[W] | None = None,
+        ttl: Duration | None = None,
         **options: Unpack[Options],
     ) -> "Stream[K, W]":
         """Combine all values of each key, beginning with ``initial()``.
@@ -269,11 +284,16 @@ class Stream(Building, Generic[K, V]):
         ``value`` is the type or codec of the results in ``store``, by default ``initial`` itself.
         """
         on_error_with_store("aggregate", function, options)
-        return self._folded(store, aggregating(initial, function, None, value), options)
+        return self._folded(store, aggregating(initial, function, None, value), options, ttl)
 
-    def agg(self, store: str, /, **figures: Aggregate) -> "Stream[K, dict[str, Any]]":
-        """Calculate figures of all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``."""
-        return self._folded(store, calculating(figures), {})
+    def agg(self, store: str, /, **figures: Aggregate | Duration | None) -> "Stream[K, dict[str, Any]]":
+        """Calculate figures of all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``.
+
+        ``ttl="1d"`` is the option of ``count``. With a figure as its value, ``ttl`` is a name like any other.
+        """
+        given: dict[str, Any] = figures
+        ttl = None if isinstance(given.get("ttl"), Aggregate) else given.pop("ttl", None)
+        return self._folded(store, calculating(given), {}, ttl)
 
     def window(self, kind: Kind) -> Windowed[K, V]:
         """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``."""
@@ -286,12 +306,18 @@ class Stream(Building, Generic[K, V]):
         """
         return Windowed(with_one_key(self, self._types.value if value is None else store_codec(value)), kind)
 
-    def _folded(self, name: str, fold: Fold, options: Options, *, without_values: bool = False) -> "Stream[K, Any]":
+    def _folded(
+        self, name: str, fold: Fold, options: Options, ttl: Duration | None, *, without_values: bool = False
+    ) -> "Stream[K, Any]":
         on_error = on_error_with_store("a step with a store", fold.add, options)
-        spec = self._graph.add_store(name, self._key_codec(name), fold.codec, result=fold.result, meaning=fold.name)
+        spec = self._graph.add_store(
+            name, self._key_codec(name), fold.codec, result=fold.result, meaning=fold.name, ttl=ttl
+        )
         placed = self._placed((spec,), without_values=without_values)
         make = partial(FoldStep, spec=spec, fold=fold, on_error=on_error)
-        return placed._with(options.get("name", f"store {name}"), make, placed._types._replace(value=inferred(fold)))
+        return placed._with(
+            options.get("name", f"store {name}"), make, placed._types._replace(value=inferred(fold)), (spec,)
+        )
 
 
 def _join_options(given: dict[str, Any]) -> JoinOptions:

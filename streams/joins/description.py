@@ -62,7 +62,7 @@ def _with_table(
     make = partial(
         LookUpStep,
         view=table.view,
-        versioned=[spec for spec in table.specs if spec.meaning == VERSIONS],
+        versioned=[spec for spec in table.specs if spec.meaning == VERSIONS or spec.ttl_ms],
         function=function,
         on=given.on,
         keeps_all=keeps_all,
@@ -73,7 +73,7 @@ def _with_table(
         return stream._with(name, make, stream._types._replace(value=UNKNOWN))
     placed = _placed(stream, given.name, f"join with the table {table.name}")
     stream._graph.join(str(placed._types.topic), str(table.types.topic))
-    return placed._with(name, make, placed._types._replace(value=UNKNOWN))
+    return placed._with(name, make, placed._types._replace(value=UNKNOWN), table.specs)
 
 
 def _with_stream(

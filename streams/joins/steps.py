@@ -105,6 +105,34 @@ class VersionedTableStep(TableStep):
             self._view.forget(heappop(self._gone)[2])
 
 
+class ExpiringTableStep(TableStep):
+    """A table with a ttl. It passes on the removal of a key once it and its readers have passed the expiry."""
+
+    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec) -> None:
+        super().__init__(name, parts, spec)
+        self._horizon = horizon_of(parts, spec)
+        self._horizon.delays.append((self, 0))
+        assert self._store.expiry is not None
+        self._expiry = self._store.expiry
+        self._expiry.on_removed = self._removed
+
+    def _put(self, key: Any, value: Any, time_ms: int) -> Change:
+        with self._parts.journal.without_expiry():  # the next steps have the value until its removal is passed on
+            before = self._store.get(key)
+            if value is None:
+                self._store.pop(key, None)
+        if value is not None:
+            self._store[key] = value
+        return Change(before, value)
+
+    def on_time(self) -> None:
+        """See Step.on_time. The removals come before the watermark, unless a reader is behind."""
+        self._expiry.expire(self._horizon.time_ms)
+
+    def _removed(self, key: Any, value: Any, time_ms: int) -> None:
+        self.pass_on(made_rows(self.name, [key], [Change(value, None)], [time_ms], [()]))
+
+
 class TableMapStep(PlainStep):
     """Passes on the changes of a table that is filtered or mapped, except those of keys that stay without a value."""
 
@@ -123,7 +151,7 @@ class TableMapStep(PlainStep):
 
 
 class LookUpStep(PlainStep):
-    """Combines each row with its partner in a table. ``versioned`` are the stores with history behind that table."""
+    """Combines each row with its partner in a table. ``versioned`` are its stores with history or a ttl."""
 
     is_undoable = True
 
@@ -202,12 +230,19 @@ class TableJoinStep(PlainStep):
         self._share_a_store = share_a_store
 
     def _first_changed(self, row: tuple[Any, Change]) -> Change:
-        other = self._view.other.get(row[0], END_OF_TIME)
-        return row[1].through(lambda value: self._view.combined(value, other))
+        return self._changed(*row, self._view.other, self._view.combined)
 
     def _other_changed(self, row: tuple[Any, Change]) -> Change:
-        value = self._view.first.get(row[0], END_OF_TIME)
-        return row[1].through(lambda other: self._view.combined(value, other))
+        return self._changed(*row, self._view.first, lambda other, value: self._view.combined(value, other))
+
+    def _changed(self, key: Any, change: Change, table: View, combined: Callable[[Any, Any], Any]) -> Change:
+        partner = table.get(key, END_OF_TIME)
+        joined = change.through(lambda value: combined(value, partner))
+        if partner is None:  # it may have expired, and the next steps still have what was made of it
+            with self._parts.journal.without_expiry():
+                if table.get(key, END_OF_TIME) is not None:
+                    return joined._replace(before=UNSURE)
+        return joined
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""

@@ -5,6 +5,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ottla.client import Codec, ConfigError
+from ottla.client.durations import Duration
 
 from ..building import UNKNOWN, Types, stream_of
 from ..errors import OnError, check_on_error
@@ -17,8 +18,8 @@ from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
 from ..topic_codecs import for_stores
 from .everywhere import WholeSpec
-from .steps import ForeignKeyStep, Side, TableJoinStep, TableMapStep, TableStep, VersionedTableStep
-from .views import Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
+from .steps import ExpiringTableStep, ForeignKeyStep, Side, TableJoinStep, TableMapStep, TableStep, VersionedTableStep
+from .views import FRAMING, Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
 
 if TYPE_CHECKING:
     from ..stream import Stream
@@ -212,21 +213,26 @@ class Table(Generic[K, V]):
         return Table(self.graph, name, types, view, node, (*self.specs, *other.specs))
 
 
-def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int) -> Table[Any, Any]:
+def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Duration | None = None) -> Table[Any, Any]:
     """Keep the newest value of each key of a stream, or all values of the last ``history_ms``."""
+    if history_ms and ttl is not None:
+        raise ConfigError("a table with history has no ttl.", hint="Leave out one of the two options.")
     graph = stream._graph
     key, value = stream._codecs(name)
     if history_ms:
         spec = graph.add_store(
-            name, key, versions_codec(value), result=lambda versions: versions[-1][1], meaning=VERSIONS
+            name, key, versions_codec(value), result=lambda versions: versions[-1][1], meaning=VERSIONS, framing=FRAMING
         )
     else:
-        spec = graph.add_store(name, key, value, meaning="table")
+        spec = graph.add_store(name, key, value, meaning="table", ttl=ttl)
     graph.follows_time |= bool(history_ms)
     placed = stream._placed((spec,))
     graph.tables.add(str(placed._types.topic))
-    make = partial(VersionedTableStep, history_ms=history_ms) if history_ms else TableStep
+    make: Callable[..., Step] = ExpiringTableStep if spec.ttl_ms else TableStep
+    if history_ms:
+        make = partial(VersionedTableStep, history_ms=history_ms)
     node = Node(graph.name(f"table {name}"), partial(make, spec=spec))
+    graph.expire_behind(node, (spec,))
     placed._node.outputs.append(node)
 
     def view(parts: TaskParts) -> View:

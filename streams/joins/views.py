@@ -86,7 +86,7 @@ class Versions:
         place = _behind(versions, time_ms)
         if not place and time_ms < self._horizon.time_ms:
             raise VersionExpired
-        return versions[place - 1][1] if place else None
+        return self._store.unframed(key, versions[place - 1 : place])[0][1] if place else None
 
     def is_newest(self, key: Any, time_ms: int) -> bool:
         """Return whether a key has no version after a time."""
@@ -97,7 +97,7 @@ class Versions:
         """Add a version. None says that the key has no value from then on."""
         versions = self._store.get(key, ())
         place = _behind(versions, time_ms)
-        versions = (*versions[:place], (time_ms, value), *versions[place:])
+        versions = (*versions[:place], *self._store.framed(key, [(time_ms, value)]), *versions[place:])
         self._store[key] = versions[max(0, _behind(versions, self._horizon.time_ms) - 1) :]
 
     def forget(self, key: Any) -> None:
@@ -152,6 +152,10 @@ class Mapped(NamedTuple):
     def of(self, value: Any) -> Any:
         """Return what becomes of a value of the other table, or of None."""
         return None if value is None else self.function(value)
+
+
+FRAMING: Codec[Any] = FunctionCodec(msgspec.msgpack.encode, msgspec.msgpack.decode)
+"""The codec of a key's versions with encoded values."""
 
 
 def versions_codec(codec: Codec[Any] | None) -> Codec[Any]:

@@ -10,7 +10,6 @@ from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
 from ..state.store import StoreSpec
-from ..values import attributes, field_names
 from .questions import Span
 
 NUMBERS = {codec_for(int): int, codec_for(float): float}
@@ -73,23 +72,7 @@ def shown(value: Any) -> Any:
 
 def to_json(document: Any) -> bytes:
     """Return any object as JSON."""
-    try:
-        return msgspec.json.encode(document, enc_hook=_plain)
-    except TypeError:  # a dictionary has keys such as tuples
-        return msgspec.json.encode(_with_text_keys(document), enc_hook=_plain)
-
-
-def _with_text_keys(given: Any) -> Any:
-    """Return a value in which each key of a dictionary is text: itself, or its JSON."""
-    if isinstance(given, dict):
-        return {
-            key if isinstance(key, str) else to_json(key).decode().strip('"'): _with_text_keys(each)
-            for key, each in given.items()
-        }
-    if isinstance(given, list | tuple | set | frozenset | deque):
-        return list(map(_with_text_keys, given))
-    kind: type = type(given)
-    return given if field_names(kind) is None else _with_text_keys(attributes(given))
+    return msgspec.json.encode(document, enc_hook=_plain)
 
 
 def _plain(given: Any) -> Any:

@@ -49,14 +49,28 @@ class Bounded(NamedTuple):
     bound: Callable[[Any], int | None]
 
 
+def _floats() -> Bounded:
+    codec = codec_for(float)
+    assert codec is not None
+
+    def encode(value: Any) -> bytes:
+        if isinstance(value, int) and float(value) != value:
+            raise ValueError(f"a float cannot hold {value}")
+        return codec.encode(value)
+
+    return Bounded(encode, codec.decode, lambda value: 8 if type(value) is float else None)
+
+
+FLOAT = _floats()
+"""The codec of values that are floats. An int becomes one, unless that would round it."""
+
+
 def bound_of(codec: Codec[Any] | None) -> Callable[[Any], int | None]:
     """Return ``Bounded.bound`` for any codec."""
     if isinstance(codec, Bounded):
         return codec.bound
     if codec is codec_for(int):
         return lambda value: 8 if type(value) is int and -INT_END <= value < INT_END else None
-    if codec is codec_for(float):
-        return lambda value: 8 if type(value) is float else None
     return lambda value: None
 
 
@@ -131,6 +145,8 @@ def _has_json_types(value: Any) -> bool:
 
 def exact(codec: Codec[Any] | None, what: str = "value") -> Codec[Any] | None:
     """Return the codec that stores use in place of a topic's codec. ``what`` is "key" or "value"."""
+    if codec is codec_for(float) and what == "value":
+        return FLOAT
     return ExactCodec(codec.kind, codec, is_key=what == "key") if isinstance(codec, JsonCodec) else codec
 
 

@@ -6,7 +6,7 @@ entry is deleted, which happens once the watermark has passed.
 The write times are in a store of their own. The values keep their bytes, so a release can add or change a ttl.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import Any
 
@@ -34,6 +34,7 @@ class Expiry:
         self._heap = [(time_ms, place) for place, time_ms in self._queued.items()]
         heapify(self._heap)
         self._undated = [place for place in store.places() if place not in self._queued]  # from before the ttl
+        self.on_removed: Callable[[Any, Any, int], None] | None = None  # gets the key, the value and the expiry time
 
     def hides(self, place: bytes) -> bool:
         """Return whether an entry has expired for the present record."""
@@ -74,8 +75,10 @@ class Expiry:
         """No entry expires before this event time. None if there is no entry."""
         return self._heap[0][0] + self._ttl_ms if self._heap else None
 
-    def take_expired(self, watermark_ms: int) -> Iterator[tuple[bytes, int]]:
-        """Yield the encoded keys to delete at a watermark with their expiry times, in the order of these."""
+    def expire(self, watermark_ms: int) -> None:
+        """Delete the entries that have expired at a watermark, in the order of their times and encoded keys."""
+        if watermark_ms == NEVER:
+            return
         while self._undated:
             place = self._undated.pop()
             if PREFIX + place not in self._times and self._store.stored(place) is not None:
@@ -87,23 +90,29 @@ class Expiry:
             del self._queued[place]
             written_ms = self._times.get(PREFIX + place)
             if written_ms == queued_ms:
-                yield place, written_ms + self._ttl_ms
+                self._remove(place, written_ms + self._ttl_ms)
             elif written_ms is not None:
                 self._queued[place] = written_ms
                 heappush(self._heap, (written_ms, place))
+
+    def _remove(self, place: bytes, time_ms: int) -> None:
+        value = None if self.on_removed is None else self._store.stored(place)
+        self._store.remove(place)
+        if self.on_removed is not None and value is not None:
+            self.on_removed(self._store.spec.read_key(place), value, time_ms)
 
 
 class ExpiryStep(Step):
     """Deletes the entries of a store that have expired. It follows the watermarks of all steps that use the store."""
 
     changes_values = False
-    is_undoable = True
+    is_undoable = is_repeatable = True
 
     def __init__(self, name: str, parts: TaskParts, spec: StoreSpec) -> None:
         super().__init__(name, parts)
-        self._store = parts.store(spec)
-        assert self._store.expiry is not None
-        self._expiry = self._store.expiry
+        expiry = parts.store(spec).expiry
+        assert expiry is not None
+        self._expiry = expiry
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -116,5 +125,4 @@ class ExpiryStep(Step):
 
     def on_time(self) -> None:
         """See Step.on_time."""
-        for place, _ in self._expiry.take_expired(self.time_ms):
-            self._store.remove(place)
+        self._expiry.expire(self.time_ms)

@@ -29,6 +29,7 @@ class FoldStep(PlainStep):
         on_error: OnError | None = None,
     ) -> None:
         self._store = store = parts.store(spec)
+        self.is_repeatable = fold.counts or fold.name.startswith("agg ")
         add, result_of = fold.add, fold.result
 
         def update(row: tuple[Any, Any]) -> Any:
@@ -72,7 +73,7 @@ class ProcessStep(PlainStep):
 class KeyEncodeStep(PlainStep):
     """Encodes keys for a repartition topic. Their plain JSON decides the partition, and a header has their types."""
 
-    is_stateless = is_undoable = True
+    is_stateless = is_undoable = is_repeatable = True
 
     def __init__(self, name: str, parts: TaskParts, codec: ExactCodec) -> None:
         super().__init__(name, parts, KEY_BY, lambda key: None if key is None else codec.encode(key))

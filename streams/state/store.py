@@ -42,7 +42,8 @@ class StoreSpec(NamedTuple):
     ``result`` returns what queries show of a value. ``meaning`` says what the values are; a release that changes it
     needs a new store. ``grouped`` is set if a key has several entries. ``lends`` is set if a program's functions get
     the store: what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time
-    of each key's last write.
+    of each key's last write. ``framing`` is for values that are lists of records: steps use this codec in place of
+    ``value``. It leaves the records encoded, so that a step decodes only those that it needs.
     """
 
     name: str
@@ -56,6 +57,7 @@ class StoreSpec(NamedTuple):
     lends: bool = False
     ttl_ms: int = 0
     write_times: Any = None  # a StoreSpec
+    framing: Codec[Any] | None = None
 
     @property
     def codecs(self) -> tuple[Codec[Any], Codec[Any]]:
@@ -69,10 +71,10 @@ class StoreSpec(NamedTuple):
         except Exception as error:  # the codec may be the program's and raise anything
             raise StoreUnreadable(self.name, f"the key {data!r:.100}", error) from error
 
-    def read_value(self, key: bytes, data: bytes) -> Any:
+    def read_value(self, key: bytes, data: bytes, codec: Codec[Any] | None = None) -> Any:
         """Decode the value of an encoded key. Raises StoreUnreadable."""
         try:
-            return (self.value or BYTES).decode(data)
+            return (codec or self.value or BYTES).decode(data)
         except Exception as error:
             raise StoreUnreadable(self.name, f"the value of {self.describe(key)}", error) from error
 
@@ -95,7 +97,7 @@ class Store(MutableMapping[K, V]):
         self.journal = Journal()  # that of the task
         self.expiry: Expiry | None = None
         self.message_bytes_max = Limits().max_message_bytes  # of the changelog
-        self._key, self._value = spec.codecs
+        self._key, self._value = spec.codecs[0], spec.framing or spec.codecs[1]
         self._bound = bound_of(spec.value)
         self._has_tagged_keys = isinstance(spec.key, ExactCodec)
         self._committed = Dictionary() if committed is None else committed
@@ -190,7 +192,7 @@ class Store(MutableMapping[K, V]):
             return None
         if type(held) is not bytes:
             return held
-        value = self.spec.read_value(place, held)
+        value = self.spec.read_value(place, held, self._value)
         if self.spec.lends:
             self._lend(place, value, held)
         return value
@@ -200,19 +202,19 @@ class Store(MutableMapping[K, V]):
         if bound is not None and len(place) + bound + BATCH_BYTES <= self.message_bytes_max:
             self._put(place, value)
         else:
-            data = self._encoded(place, value)
+            data = self._encoded(place, value, self._value)
             self._put(place, data)
             if self.spec.lends:
                 self._lend(place, value, data)
         if self.expiry is not None:
             self.expiry.touch(place)
 
-    def _encoded(self, place: bytes, value: Any) -> bytes:
+    def _encoded(self, place: bytes, value: Any, codec: Codec[Any]) -> bytes:
         spec = self.spec
         if value is None:
             raise StateRefused(f"the store {spec.name} cannot have a value of None")
         try:
-            data = self._value.encode(value)
+            data = codec.encode(value)
             if type(data) is not bytes:
                 data = BYTES.encode(data)
         except Exception as error:
@@ -256,7 +258,7 @@ class Store(MutableMapping[K, V]):
         """Store what a function has changed in place. The objects are its own from now on."""
         lent, self._lent = self._lent, {}
         for place, (value, before) in lent.items() if has_succeeded else ():
-            data = self._encoded(place, value)
+            data = self._encoded(place, value, self._value)
             if data == before:
                 continue
             # Equal values may have different bytes, and a read must not extend the life of an entry.
@@ -274,6 +276,14 @@ class Store(MutableMapping[K, V]):
         self._write(place, state)
         return state
 
+    def framed(self, key: K, records: Any) -> Any:
+        """Return records of a key as ``spec.framing`` has them. Raises what a write raises."""
+        return self._value.decode(self._encoded(self._place(key), records, self.spec.codecs[1]))
+
+    def unframed(self, key: K, records: Any) -> Any:
+        """Undo ``framed``. Raises StoreUnreadable."""
+        return self.spec.read_value(self._place(key), self._value.encode(records))
+
     def places(self) -> Iterator[bytes]:
         """Iterate in order over the encoded keys that the store has now, also over those that have expired."""
         known = {place for place, held in self._now.items() if held is not None}
@@ -283,7 +293,7 @@ class Store(MutableMapping[K, V]):
     def stored(self, place: bytes) -> Any:
         """Return the value of an encoded key, also if it has expired, or None."""
         held = self._held(place)
-        return self.spec.read_value(place, held) if type(held) is bytes else held
+        return self.spec.read_value(place, held, self._value) if type(held) is bytes else held
 
     def remove(self, place: bytes) -> None:
         """Delete an encoded key."""

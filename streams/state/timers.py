@@ -42,6 +42,8 @@ class TimedProcess(PlainStep):
     The record then has the time at which its timer was due. The store has that time, the headers and the value.
     """
 
+    is_undoable = True
+
     def __init__(
         self,
         name: str,
@@ -73,14 +75,19 @@ class TimedProcess(PlainStep):
 
     def _call(self, function: Function, rows: Rows) -> None:
         """Call a function for each record, set the timers among its results, and pass on the others."""
-        self._function = function
-        results, rows = self._results(rows.records(), rows)
-        for place, some in enumerate(results):
-            if any(isinstance(result, Timer) for result in some):
-                for timer in [result for result in some if isinstance(result, Timer)]:
+
+        def without_timers(record: Any) -> list[Any]:  # runs in the record's savepoint
+            results = function(record)
+            for timer in results:
+                if isinstance(timer, Timer):
                     self._set(timer)
-                results[place] = [result for result in some if not isinstance(result, Timer)]
-        self.pass_on(self._operation.combine(results, rows))
+            return [result for result in results if not isinstance(result, Timer)]
+
+        def handle(some: Rows) -> None:
+            self._function = without_timers
+            self.pass_on(self._operation.combine(*self._results(some.records(), some)))
+
+        self._atomically(handle, rows)
 
     def _set(self, timer: Timer) -> None:
         record, clock = timer.record, WALL if timer.wall else EVENT

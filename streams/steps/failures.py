@@ -3,6 +3,7 @@
 import logging
 import traceback
 from contextlib import suppress
+from enum import Enum, auto
 
 from ottla.client import RecordTooLarge
 from ottla.client.serializers import codec_for
@@ -23,7 +24,14 @@ INCOMPLETE = "ottla.streams.incomplete"
 
 
 class RecordFailed(Exception):
-    """Ends the savepoint of an earlier step, after ``on_error`` has dealt with the record. See ``savepoints``."""
+    """Ends the savepoint of an earlier step. See ``savepoints``."""
+
+
+class Undoing(Enum):
+    """When ``Failures.handle`` raises RecordFailed. AT_ONCE is for records that are then handled again, one by one."""
+
+    AFTER_ON_ERROR = auto()
+    AT_ONCE = auto()
 
 
 class Failures:
@@ -41,10 +49,12 @@ class Failures:
         self._dead_letters = dead_letters
         self._counts = {} if counts is None else counts
         self.stopped: StepFailed | None = None
-        self.undoes = False  # whether ``handle`` raises RecordFailed
+        self.undoing: Undoing | None = None
 
     def handle(self, step: str, record: Origin, error: Exception, on_error: OnError, attempts: int = 1) -> None:
         """Do what ``on_error`` says about a record for which a step has failed."""
+        if self.undoing is Undoing.AT_ONCE:
+            raise RecordFailed
         action = on_error
         if callable(on_error):
             try:
@@ -64,7 +74,7 @@ class Failures:
         elif action == "stop" and self.stopped is None:
             self.stopped = StepFailed(step, record, error)
             self.stopped.__cause__ = error
-        if self.undoes and not isinstance(error, MissingKey):
+        if self.undoing is not None and not isinstance(error, MissingKey):
             raise RecordFailed
 
     def bury(self, step: str, record: Origin, kind: str, message: str, attempts: int, trace: str = "") -> None:

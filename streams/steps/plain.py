@@ -9,7 +9,7 @@ from typing import Any
 
 from ..errors import OnError, StoreUnreadable
 from ..rows import Rows
-from .failures import RecordFailed
+from .failures import RecordFailed, Undoing
 from .operations import Function, Operation
 from .savepoints import DeferredOutputs
 from .step import Step, TaskParts
@@ -90,40 +90,58 @@ class PlainStep(Step):
         return self._on_error != "stop"
 
     @cached_property
-    def _may_fail_later(self) -> bool:
+    def _later_steps(self) -> list[Step]:
+        """The steps that a savepoint of this one includes. Empty if each of them stops the worker at an error."""
+        found: list[Step] = []
         waiting = list(self.outputs)
         while waiting:
-            if (step := waiting.pop()).is_undoable:
-                if step.survives_errors:
-                    return True
+            if (step := waiting.pop()).is_undoable and step not in found:
+                found.append(step)
                 waiting += step.outputs
-        return False
+        return found if any(step.survives_errors for step in found) else []
 
     def _atomically(self, handle: Callable[[Rows], None], rows: Rows) -> None:
         """Call ``handle``, which changes stores and passes on results. A row that fails in a later step is undone."""
-        parts, journal, failures = self._parts, self._parts.journal, self._parts.failures
-        if journal.deferred is not None or not self._may_fail_later:
+        parts = self._parts
+        if parts.journal.deferred is not None or not self._later_steps:
             handle(rows)
             return
         outputs, held = parts.outputs, DeferredOutputs()
         parts.outputs = held
         try:
-            for place, time_ms in enumerate(rows.times):
-                row = Rows._make([*(column[place : place + 1] for column in rows[:5]), *rows[5:]])
-                sent = len(held.sent)
-                deferred = journal.deferred = []
-                failures.undoes = True
-                try:
-                    journal.call(handle, row, time_ms)
-                except RecordFailed:
-                    del held.sent[sent:]
-                    deferred.clear()
-                finally:
-                    journal.deferred, failures.undoes = None, False
-                if failures.stopped is not None:
-                    break
-                for step, later in deferred:
-                    step.feed(later)
+            if not self._try_all(handle, rows, held):
+                for place in range(len(rows.values)):
+                    row = Rows._make([*(column[place : place + 1] for column in rows[:5]), *rows[5:]])
+                    self._in_savepoint(handle, row, held, Undoing.AFTER_ON_ERROR)
+                    if parts.failures.stopped is not None:
+                        break
         finally:
             parts.outputs = outputs
         held.flush(outputs)
+
+    def _try_all(self, handle: Callable[[Rows], None], rows: Rows, held: DeferredOutputs) -> bool:
+        """The fast path: one savepoint for all rows. Returns False, with nothing changed, unless all succeed."""
+        steps = [self, *self._later_steps]
+        if len(rows.values) == 1 or not all(step.is_repeatable for step in steps):
+            return False
+        before = [(step._counts, step._counts.records, step._counts.errors) for step in steps]
+        if self._in_savepoint(handle, rows, held, Undoing.AT_ONCE):
+            return True
+        for counts, records, errors in before:
+            counts.records, counts.errors = records, errors
+        return False
+
+    def _in_savepoint(self, handle: Callable[[Rows], None], rows: Rows, held: DeferredOutputs, how: Undoing) -> bool:
+        journal, failures, sent = self._parts.journal, self._parts.failures, len(held.sent)
+        deferred = journal.deferred = []
+        failures.undoing = how
+        try:
+            journal.call(handle, rows, rows.times[0])
+        except RecordFailed:
+            del held.sent[sent:]
+            return False
+        finally:
+            journal.deferred = failures.undoing = None
+        for step, later in deferred:
+            step.feed(later)
+        return True

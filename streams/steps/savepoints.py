@@ -6,9 +6,11 @@ write, and an error undoes those since the savepoint.
 A record can also fail in a later step, as in ``count("n").map(f)``. If that would not stop the worker, the step with
 the store handles one record at a time, and its savepoint includes the steps behind it that can be undone. What cannot
 be undone is deferred until the record has passed them: sends, and rows for steps that keep them, such as windows.
+If none of these steps would notice a repetition, a whole batch is tried in one savepoint first.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from itertools import chain, groupby
 from typing import TYPE_CHECKING, Any
 
@@ -35,10 +37,14 @@ class Journal:
         self.lenders: list[Callable[[bool], None]] = []
         self.deferred: list[tuple[Step, Rows]] | None = None
 
-    def on_undo(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Call a function if the present record fails. For state that a step has beside its stores."""
-        if self.depth:
-            self.undos.append((function, arguments))
+    @contextmanager
+    def without_expiry(self) -> Iterator[None]:
+        """Let stores show the entries that have expired for the present record, but are not deleted yet."""
+        time_ms, self.time_ms = self.time_ms, NEVER
+        try:
+            yield
+        finally:
+            self.time_ms = time_ms
 
     def call(self, function: Callable[[Any], Any], argument: Any, time_ms: int) -> Any:
         """Call a function in a savepoint, for a record of this event time."""
@@ -84,5 +90,7 @@ class DeferredOutputs:
 
 
 def _joined(parts: tuple[Rows, ...]) -> Rows:
+    if len(parts) == 1:
+        return parts[0]
     columns = (list(chain.from_iterable(part[number] for part in parts)) for number in range(5))
     return Rows._make((*columns, *parts[0][5:]))

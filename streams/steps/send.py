@@ -27,7 +27,7 @@ class SendStep(PlainStep):
     Nothing is sent that the topic would refuse: see ``topic_limits``.
     """
 
-    is_stateless = is_undoable = True
+    is_stateless = is_undoable = is_repeatable = True
     changes_values = False
 
     def __init__(

@@ -79,6 +79,8 @@ class Step(ABC):
     """Whether the step, or one behind it, may change its keys and values in place."""
     is_undoable = False
     """Whether ``feed`` has no effects but on stores, outputs and the next steps. See ``savepoints``."""
+    is_repeatable = False
+    """Whether the step leaves its values as they are, and calls no function of the program that may have effects."""
 
     def __init__(self, name: str, parts: TaskParts) -> None:
         self.name = name
@@ -174,7 +176,7 @@ class Step(ABC):
 class Junction(Step):
     """Passes on all rows, for example of merged streams."""
 
-    is_undoable = True
+    is_undoable = is_repeatable = True
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""

@@ -138,7 +138,10 @@ class _StatelessParts(TaskParts):
     def store(self, spec: Any) -> Any:
         raise ConfigError(
             f"the store {spec.name} belongs to the running workers.",
-            hint="Only records of steps without a store before or behind them can be retried. Write the others again.",
+            hint="Only letters of steps without a store before or behind them can be retried: choose these with "
+            "--step. The other records have changed no store of their step, so they can be written to the input "
+            "again. Other branches, and stores before a key_by, table, window, join or asynchronous step, then get "
+            "them twice.",
         )
 
 
