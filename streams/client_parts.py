@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -60,7 +60,7 @@ class ProducerOutputs:
     def __init__(self, producer: Producer[bytes, bytes] | Transaction[bytes, bytes]) -> None:
         self._producer = producer
         self._waiting: deque[Callable[[], asyncio.Future[None]]] = deque()
-        self._sent: list[asyncio.Future[None]] = []  # since the last call of ``stored``
+        self._sent: list[asyncio.Future[None]] = []  # not known to be acknowledged
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         """See Outputs.send."""
@@ -88,10 +88,11 @@ class ProducerOutputs:
     async def stored(self) -> None:
         """See AcknowledgedOutputs.stored."""
         await self.room()
-        sent, self._sent = self._sent, []
+        sent = list(self._sent)
         await self._producer.flush()
         for future in sent:
-            future.result()
+            future.result()  # a failed one stays, so that no later commit passes its records
+        del self._sent[: len(sent)]
 
 
 class TransactionOutputs(ProducerOutputs):
@@ -110,11 +111,13 @@ class TransactionLedger(GroupInputs):
         client: Client,
         consumer: GroupConsumer[bytes, bytes],
         transactional_id: str,
+        partitions: Callable[[], Awaitable[Mapping[str, int]]],
         codecs: Sequence[TopicCodec] = (),
         passages: Collection[str] = (),
     ) -> None:
         super().__init__(consumer, codecs)
         self._passages = passages
+        self._partitions = partitions
         self._client = client
         self._transactional_id = transactional_id
         self.changelogs = ClusterChangelogs(client)
@@ -129,6 +132,10 @@ class TransactionLedger(GroupInputs):
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
         async with transaction as opened:
             yield TransactionOutputs(opened)
+
+    async def partitions(self) -> Mapping[str, int]:
+        """See Ledger.partitions."""
+        return await self._partitions()
 
     async def follow(self, topic: str) -> AsyncIterator[Sequence[Batch]]:
         """See Ledger.follow."""

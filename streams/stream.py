@@ -87,6 +87,13 @@ class Stream(Building, Generic[K, V]):
         values = self._types.value if value is None else store_codec(value)
         return self._then(KEY_BY, function, options, Types(None, keys, values))
 
+    def repartition(self) -> "Stream[K, V]":
+        """Keep the keys, but send the records through a repartition topic before the next store, as after ``key_by``.
+
+        The store then does not depend on the partitions of the input.
+        """
+        return self._behind(self._node, self._types._replace(topic=None))
+
     def process(
         self,
         function: Callable[..., Iterable[Any] | None],

@@ -26,22 +26,22 @@ from .queries.others import OtherWorkers
 from .queries.routes import store_routes
 from .roster.announcing import Announcer
 from .roster.describing import Description
-from .roster.programs import check_program, program_of
-from .roster.reading import Roster, read_whole
+from .roster.programs import program_of
+from .roster.reading import Roster
 from .rows import Place
 from .schedules import run_beside, run_together
 from .state.copying import copy_route
 from .state.directory import copies, store_files
 from .state.engine import StateEngine
 from .state.identity import DEFAULT_DIRECTORY, worker_identity
-from .state.internal_topics import create_internal_topics, trim_forever
+from .state.internal_topics import PartitionWatch, create_internal_topics, trim_forever
 from .state.on_disk import Memory
 from .state.standbys import Standbys
 from .state.storage import Storages, in_memory
 from .state.task_file import TaskFile
-from .steps.topic_limits import TopicLimits, read_limits
+from .steps.topic_limits import Limits, TopicLimits, follow_limits, is_refused_record, read_limits
 from .topic_codecs import opened as opened_codecs
-from .upkeep.plan import check_stores
+from .upkeep.checks import NO_INPUT, check_start, trimmed_hint
 
 log = logging.getLogger("ottla.streams")
 
@@ -68,7 +68,7 @@ class Worker:
         tls: TlsOptions | None = None,
     ) -> None:
         if not app.graph.sources:
-            raise ConfigError("the application reads no topic.", hint='Begin with app.stream("topic").')
+            raise ConfigError(NO_INPUT, hint='Begin with app.stream("topic").')
         self._app = app
         self._servers = servers
         self._http = http
@@ -82,6 +82,8 @@ class Worker:
         self._others: OtherWorkers | None = None
         self._announcer: Announcer | None = None
         self._standbys: Standbys | None = None
+        self._watch: PartitionWatch | None = None
+        self._first_limits: Mapping[str, Limits] = {}  # as they were when the engine started
         self.engine: Engine | StateEngine | None = None
         self.address: str | None = None  # of the open port
 
@@ -93,13 +95,26 @@ class Worker:
                 resource.opened.append(await opened.enter_async_context(resource.make()))
                 opened.callback(resource.opened.pop)
             client = await opened.enter_async_context(connect(self._servers))
-            roster = await read_whole(client, app.name)
-            await check_program(client, app.graph, roster)
-            await check_stores(client, app.graph, roster)
-            partitions = await create_internal_topics(client, app.graph) if app.is_transactional else {}
+            while True:
+                try:
+                    await self._run(client)
+                except OttlaError as error:
+                    if (
+                        not is_refused_record(error)
+                        or await read_limits(client, app.written_topics) == self._first_limits
+                    ):
+                        raise
+                    log.warning("%s starts again, because the settings of a topic have changed: %s", app.name, error)
+
+    async def _run(self, client: Client) -> None:
+        app = self._app
+        async with AsyncExitStack() as opened:
             if app.is_transactional and self._identity is None:
                 self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
                 self._stores = directory if app.has_files and app.graph.stores else None
+            await check_start(client, app, self._name)
+            partitions = await create_internal_topics(client, app.graph) if app.is_transactional else {}
+            self._watch = watch = PartitionWatch(client, app.graph, partitions)
             consumer = client.consumer(
                 app.graph.topics,
                 group=app.name,
@@ -113,7 +128,9 @@ class Worker:
                 on_revoked=self._give_up,
                 on_lost=self._lose,
             )
-            app.limits = TopicLimits(await read_limits(client, app.written_topics), wall_clock_ms)
+            self._first_limits = await read_limits(client, app.written_topics)
+            app.limits = TopicLimits(self._first_limits, wall_clock_ms)
+            run_beside(follow_limits(client, app.limits), opened)
             if app.graph.stores:
                 run_beside(self._roster.follow(client, app.name), opened)
             visitors = Visitors(client.cluster)
@@ -121,20 +138,7 @@ class Worker:
             tls = WorkerTls(visitors, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
             self._others = OtherWorkers(self._roster, session, visitors.headers, tls)
             self.engine = engine = await self._make_engine(client, consumer, partitions, opened)
-            routes: Sequence[web.RouteDef] = ()
-            if isinstance(engine, StateEngine) and app.graph.stores:
-                answers = self._make_answers(engine, partitions, opened)
-                routes = [*store_routes(answers, Events(client)), copy_route(self._file)]
-            if self._http is not None:
-                figures = Figures(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
-                check = partial(visitors.check, operation="read", resource=f"group:{app.name}", is_strict=False)
-                port = http_port(
-                    self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check, tls=tls
-                )
-                self.address = await opened.enter_async_context(port)
-                log.info("%s: metrics at http://%s/metrics", app.name, self.address)
-            else:
-                log.info("%s runs.", app.name)
+            await self._open_port(client, consumer, partitions, visitors, tls, opened)
             for topic in sorted({*app.graph.topics} & {*app.graph.outputs}):
                 log.warning(
                     "%s writes into %s, which it also reads. Without a filter this never ends.", app.name, topic
@@ -152,14 +156,36 @@ class Worker:
             regular = [schedule.run(wall_clock_ms, lambda: first in consumer.assignment) for schedule in app.schedules]
             async with kept_alive(self._servers, consumer, SESSION_S), consumer:
                 try:
-                    await run_together(engine.run(), regular)
+                    await run_together(engine.run(), [*regular, watch.run()] if app.is_transactional else regular)
                 except OttlaError as error:
                     if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
-                        error.hint = (
-                            "Records were deleted before they were handled. Go on with the next ones: "
-                            f"ottla group seek {app.name} --to start. Or begin anew: ottla streams reset."
-                        )
+                        error.hint = trimmed_hint(app)
                     raise
+
+    async def _open_port(
+        self,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        partitions: Mapping[str, int],
+        visitors: Visitors,
+        tls: WorkerTls,
+        opened: AsyncExitStack,
+    ) -> None:
+        """Serve metrics and queries."""
+        app, engine = self._app, self.engine
+        assert engine is not None
+        routes: Sequence[web.RouteDef] = ()
+        if isinstance(engine, StateEngine) and app.graph.stores:
+            answers = self._make_answers(engine, partitions, opened)
+            routes = [*store_routes(answers, Events(client)), copy_route(self._file)]
+        if self._http is not None:
+            figures = Figures(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
+            check = partial(visitors.check, operation="read", resource=f"group:{app.name}", is_strict=False)
+            port = http_port(self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check, tls=tls)
+            self.address = await opened.enter_async_context(port)
+            log.info("%s: metrics at http://%s/metrics", app.name, self.address)
+        else:
+            log.info("%s runs.", app.name)
 
     async def _make_engine(
         self,
@@ -191,7 +217,8 @@ class Worker:
             )
             run_beside(standbys.run(), opened)
             storages = standbys.storage
-        ledger = TransactionLedger(client, consumer, self._name, codecs, app.graph.passages)
+        assert self._watch is not None
+        ledger = TransactionLedger(client, consumer, self._name, self._watch.before_commit, codecs, app.graph.passages)
         return StateEngine(app, ledger, partitions, wall_clock_ms, storages)
 
     def _make_answers(self, engine: StateEngine, partitions: Mapping[str, int], opened: AsyncExitStack) -> Answers:
@@ -237,7 +264,8 @@ class Worker:
     def _assign(self, places: Collection[Place]) -> None:
         self._announce()
         if isinstance(self.engine, StateEngine):
-            self.engine.assign(places)
+            assert self._watch is not None
+            self.engine.assign(self._watch.usable(places))
 
     async def _give_up(self, places: Collection[Place]) -> None:
         if self.engine is not None:

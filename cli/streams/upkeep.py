@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from ottla.streams.upkeep.dead_letters import DeadLetter, retry, waiting_letters
-from ottla.streams.upkeep.plan import CHANGED, MISSING, Change, plan as plan_release
+from ottla.streams.upkeep.plan import REFUSALS, Change, plan as plan_release
 from ottla.streams.upkeep.reset import reset as reset_application
 
 from ..options import confirm
@@ -63,4 +63,4 @@ def plan(program: str, servers: str, output: Output) -> int:
     app = load_app(program)
     changes = with_client(servers, lambda client: plan_release(client, app))
     show_rows([change._asdict() for change in changes], Change._fields, output)
-    return EXIT_FAILED if any(change.change in (CHANGED, MISSING) for change in changes) else EXIT_DONE
+    return EXIT_FAILED if any(change.change in REFUSALS for change in changes) else EXIT_DONE

@@ -1,6 +1,5 @@
 """Compares the programs of an application's workers, so that two releases, or two applications, can be told apart."""
 
-import logging
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
@@ -9,8 +8,6 @@ from ottla.client import Client, OttlaError
 from ..graph import Graph
 from .entries import UnitProgram
 from .reading import Roster
-
-log = logging.getLogger("ottla.streams")
 
 Program = tuple[UnitProgram, ...]
 
@@ -68,10 +65,11 @@ async def running_programs(client: Client, app: str, roster: Roster) -> Mapping[
     return {entry.program: entry.host for entry in entries if entry.member in members}
 
 
-async def check_program(client: Client, graph: Graph, roster: Roster) -> None:
-    """Compare a program with those of the running workers, and log how they differ. Raises OTTLA-NAME-IN-USE."""
-    own = program_of(graph)
+async def check_program(client: Client, graph: Graph, roster: Roster) -> list[str]:
+    """Compare a program with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
+    own, differences = program_of(graph), []
     for other, host in (await running_programs(client, graph.app, roster)).items():
         if other != own:
             check_name(graph.app, own, other)
-            log.warning("%s: a worker on %s runs another release. %s", graph.app, host, difference(own, other))
+            differences.append(f"a worker on {host} runs another release. {difference(own, other)}")
+    return differences

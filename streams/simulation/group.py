@@ -23,7 +23,7 @@ from ..resources import Resource
 from ..rows import Place
 from ..schedules import run_together
 from ..state.engine import StateEngine
-from ..state.internal_topics import CHANGELOG, PASSAGE
+from ..state.internal_topics import internal_configs
 from ..state.storage import Storages
 from ..state.task import StateTask
 from ..steps.topic_limits import Limits, TopicLimits
@@ -152,7 +152,7 @@ class Group:
     def _create_topics(self, app: App) -> None:
         """Give the topics the settings with which a worker creates them, and those of the test."""
         topics, graph = self._topics, app.graph
-        own = dict.fromkeys(graph.passages, PASSAGE) | dict.fromkeys(graph.changelogs, CHANGELOG)
+        own = internal_configs(graph)
         for name in (*own, *self._configs):
             topics.limits[name] = Limits.of({**own.get(name, {}), **self._configs.get(name, {})})
         topics.passages = graph.passages

@@ -222,6 +222,10 @@ class MemoryLedger(MemoryInputs):
     async def room(self) -> None:
         """See TransactionOutputs.room."""
 
+    async def partitions(self) -> Mapping[str, int]:
+        """See Ledger.partitions."""
+        return dict.fromkeys(self._names, self._topics.partitions)
+
     def consumed_up_to(self, positions: Mapping[Place, int]) -> None:
         """See TransactionOutputs.consumed_up_to."""
         self._up_to = positions

@@ -34,6 +34,8 @@ TICK_S = 0.5
 """How often at most steps that depend on time are asked whether something is due."""
 CALLS_S = 10.0
 """A commit waits this long for asynchronous calls."""
+END_POLL_S = 0.05
+"""How often a task whose records wait for another partition looks whether that is at its end."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -72,6 +74,9 @@ class Ledger(Protocol):
     @property
     def changelogs(self) -> Changelogs:
         """The changelogs of the application."""
+
+    async def partitions(self) -> Mapping[str, int]:
+        """Return the present number of partitions by topic. Raises ConfigError if the stores no longer fit them."""
 
     def follow(self, topic: str) -> AsyncIterator[Sequence[Batch]]:
         """Yield all records of a topic: first those that are there, then nothing once, then new ones for ever."""
@@ -128,8 +133,7 @@ class StateEngine:
         self._is_test = is_test
         units = self._graph.units
         self._units = units
-        before = {topic: self._graph.units_before(topic) for topic in self._graph.passages}
-        self._tasks_before = {topic: sum(partitions[unit] for unit in names) for topic, names in before.items()}
+        self._count_tasks()
         self._current = _Current()
         self._reading: asyncio.Task[Sequence[Batch]] | None = None
         self._news = asyncio.Event()
@@ -146,6 +150,18 @@ class StateEngine:
         self._following: list[asyncio.Task[None]] = []
         self.is_ending = False
         self.large: set[Place] = set()  # the tasks with large stores that this worker had at its end
+
+    def _count_tasks(self) -> None:
+        before = {topic: self._graph.units_before(topic) for topic in self._graph.passages}
+        self._tasks_before = {topic: sum(self._partitions[unit] for unit in names) for topic, names in before.items()}
+
+    async def _follow_partitions(self) -> None:
+        """Abort the transaction if an input has grown, so that the steps are made anew and wait for its new tasks."""
+        partitions = await self._ledger.partitions()
+        if partitions != self._partitions:
+            self._partitions = partitions
+            self._count_tasks()
+            raise TransactionAborted("the number of partitions of an input has changed.")
 
     # --- the group ---------------------------------------------------------------------------------------------------
 
@@ -231,7 +247,7 @@ class StateEngine:
                 self._take()
                 self._tick()
                 if not self._has_work():
-                    await self._wait(self._until_due_s())
+                    await self._wait(END_POLL_S if self._awaits_end() else self._until_due_s())
                     continue
                 try:
                     await self._transact()
@@ -290,6 +306,12 @@ class StateEngine:
         """Whether a task could handle a record now."""
         inboxes = ((place[1], self._inboxes.get(place)) for place, task in self.tasks.items() if task.is_loaded)
         return any(inbox is not None and inbox.has_next(partial(self._may_have_more, at)) for at, inbox in inboxes)
+
+    def _awaits_end(self) -> bool:
+        """Whether records may wait for another partition to reach its end, which it can without returning a record."""
+        waiting = ((place[1], inbox.counts) for place, inbox in self._inboxes.items() if any(inbox.counts.values()))
+        empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
+        return not all(map(self._ledger.is_at_end, empty))
 
     async def _wait(self, timeout_s: float | None) -> None:
         """Wait for records, a loaded task, the end of a call, or the timeout."""
@@ -366,6 +388,7 @@ class StateEngine:
                 for task in self._loaded():
                     task.write_changes(outputs, self._partitions)
                 await outputs.room()
+                await self._follow_partitions()
                 # Records read since then belong to the next transaction. From here to the commit no other task runs.
                 self._take()
                 left = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]

@@ -6,12 +6,13 @@ the topic does not accept gets the wall clock as its timestamp, and its event ti
 topics restore the event time from that header.
 """
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound
+from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound, TransactionAborted
 from ottla.client.produce.batch import smallest_batch_bytes
 from ottla.client.produce.encoding import content_size, header_list, header_size
 from ottla.client.produce.placement import MAX_MESSAGE_BYTES
@@ -33,6 +34,8 @@ MARGIN_MS = 60_000
 """The allowance for the difference to the broker's clock, and for the time until a record arrives there."""
 SCHEMA_ID_BYTES = 16
 """The allowance for the id of a schema that the producer adds later."""
+REFRESH_S = 30.0
+REFUSALS = ("OTTLA-INVALID-TIMESTAMP", "OTTLA-INVALID-RECORD", RecordTooLarge.code)
 BROKER_DEFAULTS = {
     "log.message.timestamp.after.max.ms": "message.timestamp.after.max.ms",
     "log.message.timestamp.before.max.ms": "message.timestamp.before.max.ms",
@@ -182,6 +185,23 @@ async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, Limits
             limits = limits._replace(max_message_bytes=min(limits.max_message_bytes, MAX_MESSAGE_BYTES))
         found[topic] = limits
     return found
+
+
+async def follow_limits(client: Client, limits: TopicLimits) -> None:
+    """Read the limits again regularly, until cancelled."""
+    while True:
+        await asyncio.sleep(REFRESH_S)
+        try:
+            limits.known = await read_limits(client, limits.known)
+        except OttlaError as error:
+            log.debug("The settings of the topics are not known: %s", error)
+
+
+def is_refused_record(error: BaseException | None) -> bool:
+    """Return whether an error, or its cause, says that a topic's limits do not allow a record."""
+    if isinstance(error, TransactionAborted):
+        error = error.__cause__
+    return isinstance(error, OttlaError) and error.code in REFUSALS
 
 
 async def _effective_config(client: Client, topic: str, present: Collection[str]) -> dict[str, str] | None:

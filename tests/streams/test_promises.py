@@ -227,8 +227,8 @@ class Topics:
         self.configs: dict[str, Mapping[str, object]] = {}
         self.trimmed: list[tuple[str, Mapping[int, int]]] = []
 
-    async def describe_topic(self, topic: str) -> Any:
-        return SimpleNamespace(partitions=range(self.partitions[topic]))
+    async def list_topics(self, current: bool) -> Any:
+        return [SimpleNamespace(name=name, partitions=range(count)) for name, count in self.partitions.items()]
 
     async def create_topic(self, topic: str, partitions: int, config: Mapping[str, object]) -> None:
         self.partitions[topic], self.configs[topic] = partitions, config
