@@ -249,12 +249,17 @@ class Producer(SendsColumns[K, V]):
         headers: HeadersLike = None,
         partition: int | None = None,
         timestamp_ms: int | None = None,
+        *,
+        delay_s: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordFuture:
         """Send one record and return a future with the result of ``send``.
 
         Raises BufferFull if the brokers are slower than the caller, RecordTooLarge, and UnencodableRecord if a codec
         fails. Without a codec, raises TypeError for keys and values that are neither bytes nor None.
         """
+        if delay_s is not None or deliver_at is not None:
+            headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
         if self._encoding is None:
             if key is None and partition is None and timestamp_ms is None and not headers and type(value) is bytes:
                 return self._join_open(topic, value) or self._send_bytes(topic, value, key, headers, partition, None)

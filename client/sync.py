@@ -16,9 +16,10 @@ call raises OTTLA-BLOCKING-IN-LOOP.
 
 import weakref
 from collections.abc import Iterable
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace, TracebackType
-from typing import Any, Self, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from ottla.log.environment.chance import Chance
 from ottla.log.environment.clock import Clock
@@ -40,6 +41,71 @@ from .metrics import ClientMetrics
 from .produce.encoding import OnSend
 from .records import K, V
 
+if TYPE_CHECKING:
+    from . import (
+        AclDecision,
+        AclEntry,
+        AuthenticationFailed,
+        Avro,
+        BadInterceptor,
+        BufferFull,
+        CallbackFailed,
+        ClusterDescription,
+        Codec,
+        CommitFailed,
+        CommitUnknown,
+        ConfigError,
+        ConnectFailed,
+        ConnectionLost,
+        ConsumerBusy,
+        ConsumerOptions,
+        ConsumerRecord,
+        CorruptBatchError,
+        DeliveryTimeout,
+        Digits,
+        ErrorCode,
+        Fenced,
+        GroupDescription,
+        GroupList,
+        GroupMember,
+        GroupOptions,
+        GroupPartition,
+        Json,
+        ListedGroup,
+        LockLost,
+        LogTruncated,
+        NodeDescription,
+        NotAssigned,
+        NotAuthorized,
+        NotEnoughReplicas,
+        OffsetChange,
+        OttlaError,
+        OutgoingRecord,
+        PartitionDescription,
+        ProducerOptions,
+        Protobuf,
+        RecordColumns,
+        RecordMetadata,
+        RecordTooLarge,
+        Reject,
+        RequestFailed,
+        Retry,
+        SchemaIncompatible,
+        SchemaInvalid,
+        SchemaNotFound,
+        TopicDescription,
+        TopicExists,
+        TopicNotFound,
+        TransactionAborted,
+        UndecodableRecord,
+        UnencodableRecord,
+        UserDescription,
+        murmur2,
+        partition_for_key,
+    )
+
+PatternConsumer = GroupConsumer
+"""A blocking consumer of a pattern has the class of one in a group."""
 CALLBACKS = ("on_assigned", "on_revoked", "on_lost")
 
 
@@ -234,4 +300,85 @@ def _in_worker(assignor: Any, worker: Worker) -> Any:
     return SimpleNamespace(name=assignor.name, cooperative=assignor.cooperative, assign=assign)
 
 
-__all__ = ["Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Transaction", "connect"]
+__all__ = [
+    "AclDecision",
+    "AclEntry",
+    "Admin",
+    "AuthenticationFailed",
+    "Avro",
+    "BadInterceptor",
+    "BufferFull",
+    "CallbackFailed",
+    "Client",
+    "ClusterDescription",
+    "Codec",
+    "CommitFailed",
+    "CommitUnknown",
+    "ConfigError",
+    "ConnectFailed",
+    "ConnectionLost",
+    "Consumer",
+    "ConsumerBusy",
+    "ConsumerOptions",
+    "ConsumerRecord",
+    "CorruptBatchError",
+    "DeliveryTimeout",
+    "Digits",
+    "ErrorCode",
+    "Fenced",
+    "GroupConsumer",
+    "GroupDescription",
+    "GroupList",
+    "GroupMember",
+    "GroupOptions",
+    "GroupPartition",
+    "Job",
+    "Json",
+    "ListedGroup",
+    "LockLost",
+    "LogTruncated",
+    "NodeDescription",
+    "NotAssigned",
+    "NotAuthorized",
+    "NotEnoughReplicas",
+    "OffsetChange",
+    "OttlaError",
+    "OutgoingRecord",
+    "PartitionDescription",
+    "PatternConsumer",
+    "Producer",
+    "ProducerOptions",
+    "Protobuf",
+    "Queue",
+    "RecordColumns",
+    "RecordMetadata",
+    "RecordTooLarge",
+    "Reject",
+    "RequestFailed",
+    "Retry",
+    "SchemaIncompatible",
+    "SchemaInvalid",
+    "SchemaNotFound",
+    "TopicDescription",
+    "TopicExists",
+    "TopicNotFound",
+    "Transaction",
+    "TransactionAborted",
+    "UndecodableRecord",
+    "UnencodableRecord",
+    "UserDescription",
+    "connect",
+    "murmur2",
+    "partition_for_key",
+]
+
+
+def __getattr__(name: str) -> Any:
+    """Return an error, codec or other name that never waits: it is that of the asyncio SDK."""
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module("ottla.client"), name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -18,6 +18,7 @@ from .group.consumed import Consumed
 from .group.transaction_offsets import commit_in_transaction
 from .group_consumer import GroupConsumer
 from .limits import SECONDS_MAX
+from .produce.delivery import with_delivery
 from .produce.encoded_columns import EncodedColumns, OutgoingColumns
 from .produce.encoding import Encoding, HeadersLike
 from .produce.open_transaction import OpenTransaction
@@ -268,6 +269,9 @@ class Transaction(SendsColumns[K, V]):
         headers: HeadersLike = None,
         partition: int | None = None,
         timestamp_ms: int | None = None,
+        *,
+        delay_s: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> RecordFuture:
         """Send one record in the transaction, and return a future with the result of ``send``.
 
@@ -277,6 +281,8 @@ class Transaction(SendsColumns[K, V]):
         opened, producer = self._running()
         self._is_empty = False
         try:  # not by ``_begun``, which would take a quarter longer for each record
+            if delay_s is not None or deliver_at is not None:
+                headers = with_delivery(headers, delay_s, deliver_at, self._cluster.clock)
             return producer.send_nowait(topic, value, key, headers, partition, timestamp_ms)
         except BufferFull:
             raise

@@ -56,6 +56,9 @@ class Sending(Mirrored, Generic[K, V]):
         headers: HeadersLike = None,
         partition: int | None = None,
         timestamp_ms: int | None = None,
+        *,
+        delay_s: float | timedelta | None = None,
+        deliver_at: datetime | None = None,
     ) -> "Future[RecordMetadata]":
         """Send one record and return a future with the result of ``send``, including errors of invalid records.
 
@@ -65,6 +68,8 @@ class Sending(Mirrored, Generic[K, V]):
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         future: Future[RecordMetadata]
         try:
+            if delay_s is not None or deliver_at is not None:
+                headers = with_delivery(headers, delay_s, deliver_at, inner._cluster.clock)
             record = inner.encoded(topic, value, key, headers, partition, timestamp_ms)  # in this thread
         except Exception as error:
             future = Future()

@@ -1,22 +1,26 @@
 """The blocking SDK has the same names and promises as the asyncio SDK, and no deadlock."""
 
+import asyncio
 import contextlib
 import inspect
 import signal
 import threading
 import time
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+import ottla.client as asyncio_sdk
 from ottla.client import admin, client, consumer, group_consumer, producer, sync, transaction
 from ottla.client.consume.unfinished_records import InHand, Lease
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.client.queue import queue
 from ottla.client.records import ConsumerRecord
 from ottla.client.sync import GroupConsumer, connect
+from ottla.client.testing import LocalCluster, cluster
 from ottla.log.environment.clock import SystemClock
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -65,6 +69,39 @@ def test_the_mirror_has_every_name_with_the_same_parameters_and_no_other(origina
             ]
             assert parameters[0] == parameters[1], name
             assert not inspect.iscoroutinefunction(inspect.unwrap(ours)) or ours is not inspect.unwrap(ours), name
+
+
+def test_the_module_has_every_name_of_the_asyncio_sdk() -> None:
+    assert sync.__all__ == asyncio_sdk.__all__
+    assert set(sync.__all__) <= set(dir(sync))
+    blocking = {mirror.__name__ for _, mirror in PAIRS} | {"Job", "PatternConsumer", "connect"}
+    assert {name for name in sync.__all__ if getattr(sync, name) is not getattr(asyncio_sdk, name)} == blocking
+    assert not hasattr(sync, "Absent")
+
+
+def test_send_nowait_delays_a_record_as_send_does() -> None:
+    at = datetime(2100, 1, 1, tzinfo=UTC)
+
+    async def send(servers: LocalCluster) -> None:
+        async with asyncio_sdk.connect(servers) as connected:
+            async with connected.producer() as sender:
+                await sender.send("later", b"", deliver_at=at)
+                await sender.send_nowait("later", b"", deliver_at=at)
+            async with connected.transaction("later") as sender:
+                await sender.send_nowait("later", b"", deliver_at=at)
+
+    with cluster(num_partitions=1) as servers, connect(servers) as connected:
+        asyncio.run(send(servers))
+        with connected.producer() as sender:
+            sender.send_nowait("later", b"", deliver_at=at).result()
+            sender.send_nowait("later", b"", delay_s=3600).result()
+            assert isinstance(sender.send_nowait("later", b"", delay_s=-1).exception(), sync.ConfigError)
+        with connected.consumer("later") as reader:
+            *fixed, delayed = (next(reader) for _ in range(5))
+    [(name, due)] = fixed[0].headers
+    assert int(due) == at.timestamp() * 1000
+    assert {record.headers for record in fixed} == {fixed[0].headers}
+    assert int(dict(delayed.headers)[name]) > delayed.timestamp_ms
 
 
 def test_produce_and_consume(fake: FakeCluster) -> None:
