@@ -118,6 +118,7 @@ class DooredStorage(SystemStorage):
     """The system's files, with the doors of this process."""
 
     def __init__(self, doors: Doors) -> None:
+        super().__init__()
         DooredFile.doors = doors
 
     def open(self, path: Path, *, create: bool = False) -> DooredFile:
