@@ -12,6 +12,7 @@ from ottla.client.durations import Duration
 from .building import read_topic
 from .durations import duration_ms, duration_or_zero_ms
 from .errors import OnError, check_on_error
+from .event_time import MARGIN_MS, IdlePolicy
 from .graph import Graph
 from .joins.everywhere import WholeSpec
 from .joins.table import Table, keep_table, whole_table
@@ -43,6 +44,13 @@ is_loading: ContextVar[bool] = ContextVar("is_loading", default=False)
 """Whether a command loads the program, to run the application itself."""
 
 
+class _Default(float):
+    """A default that can be told from the same number in a program."""
+
+
+DEFAULT_IDLE = _Default(MARGIN_MS / 1000)
+
+
 class Times(TypedDict, Generic[V], total=False):
     """The options of ``App.stream`` for event time."""
 
@@ -56,8 +64,9 @@ class App(Queries):
     ``on_error`` says what happens to a record for which a function raises an error: "stop" the worker, "skip" it, or
     send it to the topic ``dlq.streams-NAME`` ("dead_letter"). A function may choose one of these.
 
-    Windows end when event time has passed them. If an input partition is silent for ``idle``, the others decide; if all
-    are, the wall clock does.
+    Windows end when the watermark has passed them. That of a live input partition that is silent for ten seconds
+    follows the wall clock; that of history stands still. With ``idle``, every partition that is silent for so long
+    follows the clock. With ``wall_clock=False`` none does, and ``idle`` lets it follow the newest record of the others.
 
     After a crash, the last records may be handled again if the application has no stores. The ``guarantee``
     "exactly_once" prevents that: outputs and read positions are then committed in transactions, as with stores.
@@ -72,7 +81,8 @@ class App(Queries):
         name: str,
         *,
         on_error: OnError = "stop",
-        idle: Duration = 10.0,
+        idle: Duration = DEFAULT_IDLE,
+        wall_clock: bool = True,
         guarantee: Literal["at_least_once", "exactly_once"] = "at_least_once",
         store: Literal["disk", "memory"] = "disk",
         memory_bytes: int = MEMORY_BYTES,
@@ -80,6 +90,8 @@ class App(Queries):
     ) -> None:
         check_name("name", name)
         check_on_error(on_error)
+        if type(wall_clock) is not bool:
+            raise ConfigError(f"wall_clock is {wall_clock!r:.100}.", hint="Give True or False.")
         if guarantee not in GUARANTEES:
             raise ConfigError(f"guarantee is {guarantee!r:.100}.", hint=f"Give {' or '.join(GUARANTEES)}.")
         if store not in ("disk", "memory"):
@@ -94,6 +106,7 @@ class App(Queries):
         self.on_error = on_error
         self.guarantee = guarantee
         self.idle_ms = duration_ms("idle", idle)
+        self.idle_policy = IdlePolicy(self.idle_ms, idle is not DEFAULT_IDLE, wall_clock)
         self.has_files = store == "disk"
         self.memory_bytes = memory_bytes
         self.standbys = standbys

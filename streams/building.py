@@ -91,22 +91,33 @@ class Building:
             )
         return key, value
 
-    def _placed(self, specs: Sequence[StoreSpec], *, without_values: bool = False) -> "Stream[Any, Any]":
-        """Return a stream whose records are in the partitions of their keys, for these stores."""
-        placed = self if self._types.topic is not None else self._through(specs[0].name, without_values=without_values)
+    def _placed(
+        self, specs: Sequence[StoreSpec], *, without_values: bool = False, commutes: bool = False
+    ) -> "Stream[Any, Any]":
+        """Return a stream whose records are in the partitions of their keys, for these stores.
+
+        With ``commutes``, the step's results are the same in any order of the records.
+        """
+        self._graph.order_before(self._node)
+        placed: Building = self
+        if self._types.topic is None:
+            placed = self._through(specs[0].name, without_values=without_values, commutes=commutes)
         assert placed._types.topic is not None
         for spec in specs:
             self._graph.place_store(spec, placed._types.topic)
         return stream_of(placed._graph, placed._node, placed._types)
 
-    def _through(self, name: str, *, without_values: bool = False) -> "Stream[Any, Any]":
+    def _through(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
         """Send the records through a topic that only this application uses."""
         key, value = (self._types.key, None) if without_values else self._codecs(name)
         topic, stream = f"{self._graph.app}-{name}{PASSAGE}", self
         if without_values:
             key = self._key_codec(name)
             stream = self._with(f"keys for {name}", partial(PlainStep, operation=MAP, function=_drop), self._types)
+        self._graph.order_before(self._node)
         self._graph.passages.append(topic)
+        if not commutes:
+            self._graph.order(topic)
         if not isinstance(key, ExactCodec):
             stream._send_to(topic, key or BYTES, value or BYTES, PassageStep)
             return read_topic(self._graph, Input(topic, key, value))
@@ -125,7 +136,8 @@ class Building:
 
 def read_topic(graph: Graph, given: Input) -> "Stream[Any, Any]":
     """Return a stream of all records in a topic."""
-    source = Source(graph.name(f"stream {given.topic}"), partial(SourceStep, given=given), topic=given.topic)
+    make = partial(SourceStep, given=given, is_passage=given.topic in graph.passages)
+    source = Source(graph.name(f"stream {given.topic}"), make, topic=given.topic)
     graph.sources.append(source)
     graph.codecs += [given.key, given.value]
     return stream_of(graph, source, Types(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value")))

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction
+from ottla.client.group.positions import is_at_end
 
 from .rows import Batch, Place, Rows, batches_of
 from .state.changelog import ClusterChangelogs
@@ -37,7 +38,7 @@ class GroupInputs:
 
     def is_at_end(self, place: Place) -> bool:
         """See Ledger.is_at_end."""
-        return any(lag == 0 for key, lag in self._consumer.lag().items() if key == place)
+        return is_at_end(self._consumer, *place)
 
     def pause(self, place: Place) -> None:
         """See Inputs.pause."""

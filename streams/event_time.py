@@ -1,83 +1,160 @@
-"""Event time: how far the records of an input have come, so that windows know when they are complete.
+"""Event time: the watermark of an input partition, which tells steps when windows and timers are due.
 
-The event time of an input is the largest time of its records so far, less the disorder that its description allows. It
-never falls. An input that has been read to its end and stays silent is idle, and nobody waits for it.
+The watermark of a partition is the largest event time of its records so far, less the disorder that the program allows.
+It never falls. A step with several inputs has the smallest of their watermarks.
+
+A partition that has been read to its end and stays silent is idle. Its watermark moves on only if the partition is
+live, which means that its newest record arrived within the disorder and a margin of its own time. It then follows the
+wall clock, less both, so no live record is late because of the clock. History never moves it: a backfill may pause.
+
+A partition whose watermark holds back others, in a join or behind a repartition topic, also counts as live if its topic
+is. A topic without any record counts as live if one that it meets is. ``InputProgress`` has this knowledge.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import accumulate, islice
+from typing import NamedTuple
 
-from .rows import Batch, Headers
+log = logging.getLogger("ottla.streams")
 
 NEVER = -1
-"""The event time before the first record."""
-IDLE = 1 << 62
-"""The event time of an idle input. Steps behind idle inputs only follow the wall clock."""
+"""The watermark before the first record."""
 AHEAD_MS = 3_600_000
-"""Records whose time is further ahead of the wall clock do not move event time."""
-MARK = "ottla.streams.time"
-"""The header of a record that tells how far event time has come in the task before a topic."""
+"""Records whose time is further ahead of the wall clock do not move the watermark."""
+MARGIN_MS = 10_000
+"""The time that a live record may take to arrive, beside the disorder."""
+FAILOVER_MS = 60_000
+"""A partition stays live if a worker that takes it over finds records that are this much older."""
+STALL_MS = 5_000
+"""A partition that could not be watched for so long may have records that the worker does not know of yet."""
 
 
-class TopicTime:
-    """The event time of one partition of an input topic."""
+class IdlePolicy(NamedTuple):
+    """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is set if the program gave that."""
 
-    def __init__(self, disorder_ms: int, now_ms: int) -> None:
-        self._disorder_ms = disorder_ms
-        self._largest = NEVER
-        self.active_ms = now_ms  # when the last record came, by the wall clock
-        self.ahead = 0  # records whose time was too far in the future
-
-    def seen(self, times: Sequence[int], now_ms: int) -> None:
-        """Note the times of further records."""
-        self.active_ms = now_ms
-        largest, limit = max(times), now_ms + AHEAD_MS
-        if largest > limit:
-            sane = [time for time in times if time <= limit]
-            self.ahead += len(times) - len(sane)
-            largest = max(sane, default=NEVER)
-        self._largest = max(self._largest, largest)
-
-    @property
-    def time_ms(self) -> int:
-        """The event time, or NEVER."""
-        return max(NEVER, self._largest - self._disorder_ms)
+    idle_ms: int = MARGIN_MS
+    is_explicit: bool = False
+    wall_clock: bool = True
 
 
-class PassageTime:
-    """The event time behind a topic between two tasks of an application: that of the slowest task before it.
+class Newest(NamedTuple):
+    """The largest event time in a topic, and whether its record was live."""
 
-    Each task before the topic writes marks with its event time. ``known`` keeps the newest ones, and survives the
-    worker. Its keys are the topic and the task. ``tasks`` is the number of tasks that write to the topic.
+    time_ms: int
+    is_live: bool
+
+
+class InputProgress:
+    """What the tasks of an application know of each other. Workers exchange ``newest`` through the roster.
+
+    ``listeners`` are called when a task waits for marks of the tasks before it. See ``repartition``.
     """
 
-    def __init__(self, topic: str, tasks: int, known: dict[str, int]) -> None:
+    def __init__(self) -> None:
+        self.newest: dict[str, Newest] = {}  # by input topic
+        self.listeners: list[Callable[[], None]] = []
+        self.warned: set[str] = set()  # the topics of which the log has said that windows stay open
+
+    def note(self, topic: str, newest: Newest) -> None:
+        """Note the newest record of one partition."""
+        self.newest[topic] = max(self.newest.get(topic, newest), newest)
+
+    def is_live(self, topic: str, partners: Collection[str]) -> bool:
+        """Return whether a topic is live. One without records is if one of its partners is."""
+        known = (topic,) if topic in self.newest else self.newest.keys() & partners
+        return any(self.newest[name].is_live for name in known)
+
+    def newest_ms(self, topics: Collection[str]) -> int:
+        """Return the largest event time in these topics, or NEVER."""
+        return max((self.newest[name].time_ms for name in self.newest.keys() & topics), default=NEVER)
+
+    def request_marks(self) -> None:
+        """Ask the tasks of this process to write marks."""
+        for listener in self.listeners:
+            listener()
+
+
+class TimeContext(NamedTuple):
+    """What the watermarks of a task's input partitions depend on.
+
+    ``partners`` has, for each topic whose partitions may hold back others, the input topics that meet with it.
+    ``is_watched`` is set if the engine looks at its inputs regularly. ``warns`` has the topics behind which windows or
+    timers may wait.
+    """
+
+    policy: IdlePolicy
+    progress: InputProgress
+    partners: Mapping[str, Collection[str]]
+    warns: Collection[str]
+    is_watched: bool
+
+
+class PartitionTime:
+    """The watermark of one partition of an input topic. ``saved`` keeps what must survive the worker under ``name``."""
+
+    def __init__(
+        self, name: str, topic: str, disorder_ms: int, context: TimeContext, saved: dict[str, int], now_ms: int
+    ) -> None:
         self._topic = topic
-        self._tasks = tasks
-        self._known = known
+        self._disorder_ms = disorder_ms
+        self._context = context
+        self._partners = context.partners.get(topic, ())
+        self._saved = saved
+        self._keys = f"newest of {name}", f"live of {name}"
+        self._newest = Newest(saved.get(self._keys[0], NEVER), bool(saved.get(self._keys[1])))
+        self.time_ms = max(NEVER, self._newest.time_ms - disorder_ms)
+        self._idle_from_ms = now_ms + context.policy.idle_ms
+        self._at_end_ms = now_ms - FAILOVER_MS  # when the partition was last seen at its end; later records came since
+        if self._newest.time_ms != NEVER:
+            context.progress.note(topic, self._newest)
 
-    def read(self, headers: Headers) -> None:
-        """Note a mark."""
-        task, _, time = (headers[0][1] or b"").decode().rpartition(" ")
-        self._known[f"{self._topic} {task}"] = int(time)
+    def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
+        """Return the watermark at each of these further records, and how many of them are too far ahead to count."""
+        self._idle_from_ms = now_ms + self._context.policy.idle_ms
+        largest, ahead, disorder_ms = max(times), 0, self._disorder_ms
+        if largest > now_ms + AHEAD_MS:
+            ahead = sum(time > now_ms + AHEAD_MS for time in times)
+            times = [NEVER if time > now_ms + AHEAD_MS else time for time in times]
+            largest = max(times)
+        if largest > self._newest.time_ms:
+            self._note_newest(largest, now_ms)
+        running = islice(accumulate(times, max, initial=self.time_ms + disorder_ms), 1, None)
+        watermarks = [time - disorder_ms for time in running] if disorder_ms else list(running)
+        self.time_ms = watermarks[-1]
+        return watermarks, ahead
 
-    @property
-    def time_ms(self) -> int:
-        """The event time, or NEVER as long as some task has written no mark."""
-        start = f"{self._topic} "
-        times = [time for name, time in self._known.items() if name.startswith(start)]
-        return min(times) if len(times) >= self._tasks else NEVER
+    def _note_newest(self, time_ms: int, now_ms: int) -> None:
+        """A live partition stays live while the worker lags, unless the record cannot have arrived in time."""
+        arrived_ms = self._at_end_ms if self._newest.is_live else now_ms
+        self._newest = Newest(time_ms, arrived_ms - time_ms <= self._disorder_ms + MARGIN_MS)
+        self._saved.update(zip(self._keys, map(int, self._newest), strict=True))
+        self._context.progress.note(self._topic, self._newest)
 
+    def seen_at_end(self, now_ms: int) -> None:
+        """Note that all records of the partition are handled. The watermark moves on if it is idle."""
+        policy = self._context.policy
+        if self._context.is_watched and now_ms - self._at_end_ms > STALL_MS:
+            self._idle_from_ms = max(self._idle_from_ms, now_ms + min(policy.idle_ms, MARGIN_MS))
+        self._at_end_ms = now_ms
+        if now_ms >= self._idle_from_ms:
+            self.time_ms = max(self.time_ms, self._idle_time_ms(now_ms) - self._disorder_ms)
 
-def mark(task: str, time_ms: int) -> Headers:
-    """Return the headers of a mark."""
-    return ((MARK, f"{task} {time_ms}".encode()),)
-
-
-def without_marks(batch: Batch) -> tuple[Batch, list[Headers]]:
-    """Return the records of a topic between two tasks, and the headers of the marks among them."""
-    is_mark = [bool(headers) and headers[0][0] == MARK for headers in batch.headers]
-    if not any(is_mark):
-        return batch, []
-    kept = [index for index, skipped in enumerate(is_mark) if not skipped]
-    marks = [headers for headers, skipped in zip(batch.headers, is_mark, strict=True) if skipped]
-    return Batch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:]))), marks
+    def _idle_time_ms(self, now_ms: int) -> int:
+        """Return the event time of the idle partition, or NEVER if it has none."""
+        policy, progress = self._context.policy, self._context.progress
+        if not policy.wall_clock:
+            return progress.newest_ms(self._partners) if policy.is_explicit else NEVER
+        borrows = bool(self._partners) and progress.is_live(self._topic, self._partners)
+        if policy.is_explicit or self._newest.is_live or borrows:
+            return now_ms - policy.idle_ms
+        has_history = self._newest.time_ms != NEVER or progress.newest_ms(self._partners) != NEVER
+        if has_history and self._topic in self._context.warns and self._topic not in progress.warned:
+            progress.warned.add(self._topic)
+            log.warning(
+                "%s is idle, and its newest records are not live, so event time stands still: the last windows stay "
+                "open and timers wait. They go on with newer records in each partition, or with a live one. To close "
+                'them by the wall clock, give App(idle="10s"); history that comes after such a pause is then late.',
+                self._topic,
+            )
+        return NEVER

@@ -24,6 +24,8 @@ from .steps.step import Step, TaskParts
 
 PASSAGE = "-repartition"
 """Ends the name of a topic that brings records with new keys to the partition of their key."""
+PENDING = "-pending"
+"""Ends the name of the store for those of its records that wait for their turn."""
 
 
 @dataclass(eq=False, slots=True)
@@ -48,13 +50,15 @@ class Graph:
 
     ``passages`` are topics that bring records with new keys to the partition of their key. The records of ``tables``
     come before others of the same time. ``whole`` has the tables of which each worker has all partitions.
-    ``follows_time`` is set if a step depends on event time.
+    ``follows_time`` is set if a step depends on event time. ``ordered`` has the passages whose records are merged in
+    the order of event time, each with the store for those that wait.
     """
 
     def __init__(self, app: str) -> None:
         self.app = app
         self.sources: list[Source] = []
         self.passages: list[str] = []
+        self.ordered: dict[str, StoreSpec] = {}
         self.stores: dict[str, StoreSpec] = {}
         self.changelogs: dict[str, str] = {}  # a topic whose records use a store, by the store's own topic
         self.tables: set[str] = set()
@@ -129,6 +133,51 @@ class Graph:
         """Whether tasks have more than the records that they are handling."""
         return bool(self.stores or self.whole)
 
+    # --- event time --------------------------------------------------------------------------------------------------
+
+    def order(self, topic: str) -> None:
+        """Note that the order of a topic's records matters, if it is a passage."""
+        if topic in self.passages and topic not in self.ordered:
+            name = topic.removeprefix(f"{self.app}-").removesuffix(PASSAGE) + PENDING
+            self.ordered[topic] = self.add_store(name, None, None, keeps_times=True, meaning="records that wait")
+            self.place_store(self.ordered[topic], topic)
+
+    def order_before(self, node: Node) -> None:
+        """Note that it matters in which order records reach a step."""
+        for source in list(self.sources):
+            if source.topic in self.passages and node in _behind(source):
+                self.order(source.topic)
+
+    @property
+    def has_watermarks(self) -> bool:
+        """Whether tasks keep track of event time."""
+        return self.follows_time or bool(self.ordered)
+
+    @property
+    def cyclic(self) -> frozenset[str]:
+        """The passages that get results of the tasks which read them."""
+        return frozenset(topic for topic in self.passages if self.unit_of(topic) in self._units_upstream(topic))
+
+    def _units_upstream(self, passage: str) -> set[str]:
+        found, waiting, units = set[str](), [passage], self.units
+        while waiting:
+            for unit in self.units_before(waiting.pop()) - found:
+                found.add(unit)
+                waiting += [topic for topic in units[unit] if topic in self.passages]
+        return found
+
+    @property
+    def partners(self) -> dict[str, frozenset[str]]:
+        """For each input whose watermark may hold back others, the inputs whose records meet with its own."""
+        units = self.units
+        groups = [{self.unit_of(topic), *self._units_upstream(topic)} for topic in self.passages]
+        groups += [{unit} for unit, topics in units.items() if len(set(topics) - self.tables or topics) > 1]
+        found: dict[str, frozenset[str]] = {}
+        for group in groups:
+            inputs = {topic for unit in group for topic in units[unit] if topic not in self.passages}
+            found.update({topic: found.get(topic, frozenset()) | inputs for topic in inputs})
+        return found
+
     # --- units -------------------------------------------------------------------------------------------------------
 
     def join(self, one: str, other: str) -> None:
@@ -136,6 +185,8 @@ class Graph:
         first, second = sorted((self.unit_of(one), self.unit_of(other)))
         if first != second:
             self._joined[second] = first
+            self.order(one)
+            self.order(other)
 
     def unit_of(self, topic: str) -> str:
         """Return the name of a topic's unit, which is its first topic."""
@@ -185,10 +236,11 @@ class Graph:
             if node not in made:
                 is_free = is_free or node.name == only
                 outputs = [output for output in node.outputs if is_free or _leads_to(output, only)]
+                parts.requested.clear()
                 step = made[node] = node.make(node.name, parts)
-                step.ways = 0
+                step.ways, step.stores = 0, frozenset(parts.requested)
                 step.outputs = tuple(make(output, is_free) for output in outputs)
-                for output in step.outputs:
+                for output in set(step.outputs):
                     output.ways += 1
             return made[node]
 

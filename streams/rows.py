@@ -102,6 +102,31 @@ class Batch(NamedTuple):
         return ConsumerRecord._make((self.topic, self.partition, *(column[index] for column in self[2:])))
 
 
+class TimedBatch(Batch):
+    """A batch with the progress of event time at each record.
+
+    ``watermarks`` are those of the task's input, with which steps get the records. ``own`` has the watermark of the
+    input partition that each record comes from, which is ahead if another partition holds back the former. ``written``
+    has the time at which each was written to that partition, or its event time if that is later.
+    """
+
+    watermarks: Sequence[int]
+    own: Sequence[int]
+    written: Sequence[int]
+
+    @classmethod
+    def of(cls, batch: Batch, watermarks: Sequence[int], own: Sequence[int], written: Sequence[int]) -> "TimedBatch":
+        """Return a batch with these further columns."""
+        made = cls._make(batch)
+        made.watermarks, made.own, made.written = watermarks, own, written
+        return made
+
+    def part(self, begin: int, end: int | None = None) -> "TimedBatch":
+        """See Batch.part."""
+        more = (column[begin:end] for column in (self.watermarks, self.own, self.written))
+        return TimedBatch.of(super().part(begin, end), *more)
+
+
 class Rows(NamedTuple):
     """Records between two steps, as columns of equal length.
 
@@ -123,6 +148,11 @@ class Rows(NamedTuple):
     def first(self, count: int) -> "Rows":
         """Return the first ``count`` rows."""
         return Rows._make((*(column[:count] for column in self[:5]), self.batch))
+
+    def part(self, begin: int, end: int) -> "Rows":
+        """Return the rows from one place to another."""
+        keys, values, times, headers, indices, batch = self
+        return Rows(keys[begin:end], values[begin:end], times[begin:end], headers[begin:end], indices[begin:end], batch)
 
     def without(self, places: Sequence[int]) -> "Rows":
         """Return all rows except those at these places."""

@@ -320,7 +320,7 @@ class Stream(Building, Generic[K, V]):
         spec = self._graph.add_store(
             name, self._key_codec(name), fold.codec, result=fold.result, meaning=fold.name, ttl=ttl
         )
-        placed = self._placed((spec,), without_values=without_values)
+        placed = self._placed((spec,), without_values=without_values, commutes=fold.counts and not spec.ttl_ms)
         make = partial(FoldStep, spec=spec, fold=fold, on_error=on_error)
         return placed._with(
             options.get("name", f"store {name}"), make, placed._types._replace(value=inferred(fold)), (spec,)

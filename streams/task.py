@@ -1,43 +1,70 @@
 """The steps of one partition number, for the topics whose records meet."""
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 
-from .event_time import without_marks
 from .graph import Graph
-from .rows import Batch, Headers, rows_of
-from .steps.step import TaskParts
+from .rows import Batch, rows_of
+from .steps.calls import CallStep
+from .steps.send import SendStep
+from .steps.source import SourceStep
+from .steps.step import Step, TaskParts
 
 
 class Task:
-    """Feeds the records of a unit's topics through its own copy of the steps, or of those on the way to ``only``."""
+    """Feeds the records of a unit's topics through its own copy of the steps, or of those on the way to ``only``.
+
+    A step handles a whole batch before the next one gets it. Where two branches of a topic meet again, that would make
+    the order depend on the size of the batch, so such a topic is fed one record at a time.
+    """
 
     def __init__(self, graph: Graph, unit: str, parts: TaskParts, only: str | None = None) -> None:
+        self.graph = graph
         self._entries, self._steps = graph.steps_for(unit, parts, only)
-        self._passages = frozenset(graph.passages)
         self.failures = parts.failures
+        self._calls = [step for step in self._steps if isinstance(step, CallStep)]
+        self._serial = {topic for topic, sources in self._entries.items() if _meet_again(sources)}
+        for sources in self._entries.values():
+            for source in sources:
+                source.timed = list(dict.fromkeys(_timed_steps(source, is_direct=True)))
         self._next: int | None = None
         self.committed: int | None = None
 
     def feed(self, batch: Batch) -> None:
-        """Handle records of one partition, in the order of their offsets."""
+        """Handle records of one partition, in order."""
+        if not batch.offsets:
+            return
         self._next = batch.offsets[-1] + 1
-        steps = self._entries[batch.topic]
-        marks: list[Headers] = []
-        if batch.topic in self._passages:
-            batch, marks = without_marks(batch)
-        if batch.offsets:
-            rows = rows_of(batch)
-            for step in steps:
+        count = len(batch.offsets)
+        for some in (batch.part(at, at + 1) for at in range(count)) if batch.topic in self._serial else (batch,):
+            rows = rows_of(some)
+            for step in self._entries[batch.topic]:
                 step.feed(rows)
-        if marks:
-            for step in steps:
-                step.read_marks(marks)
+            if self.failures.stopped is not None:
+                return
 
-    def tick(self, is_at_end: Callable[[str], bool]) -> None:
-        """Let steps notice that time passes, and that topics are idle."""
+    # --- event time --------------------------------------------------------------------------------------------------
+
+    def has_own_times(self, topic: str) -> bool:
+        """Return whether the event times of a topic come from its values."""
+        return any(step.given.time is not None for step in self._entries[topic])
+
+    def event_times(self, batch: Batch) -> Sequence[int]:
+        """Return the event times of records that are not fed yet."""
+        timed = (step for step in self._entries[batch.topic] if step.given.time is not None)
+        return next((step.event_times(batch) for step in timed), batch.times)
+
+    def advance(self, topic: str, time_ms: int) -> None:
+        """Note the watermark of a repartition topic."""
+        for step in self._entries[topic]:
+            step.advance(step, time_ms)
+
+    def tick(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
+        """Let steps notice that the wall clock has moved, and that topics are idle."""
         for topic, steps in self._entries.items():
-            for step in steps:
-                step.notice_idle(is_at_end=is_at_end(topic))
+            if is_at_end(topic):
+                for step in steps:
+                    step.seen_at_end(now_ms)
         for each in self._steps:
             each.tick()
 
@@ -57,16 +84,51 @@ class Task:
         return min((offset for offset in waiting if offset is not None), default=None)
 
     @property
+    def has_calls(self) -> bool:
+        """Whether a step has an asynchronous function."""
+        return bool(self._calls)
+
+    @property
+    def busy_steps(self) -> list[str]:
+        """The names of the steps that wait for calls."""
+        return [step.name for step in self._calls if step.oldest is not None]
+
+    @property
     def is_busy(self) -> bool:
         """Whether records are still in a step that waits for them."""
-        return any(step.oldest is not None for step in self._steps)
+        return any(step.oldest is not None for step in self._calls)
 
     @property
     def is_full(self) -> bool:
         """Whether the task should get no more records until it has handled some."""
-        return any(step.is_full for step in self._steps)
+        return any(step.is_full for step in self._calls)
 
     def drop(self) -> None:
         """End the task, and forget what it has not handled."""
         for step in self._steps:
             step.drop()
+
+
+def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
+    """Yield the steps from this one on that follow the watermark, and note which have that of their source."""
+    step.is_direct = is_direct and step.ways == 1
+    if step.follows_watermark:
+        yield step
+    for output in step.outputs:
+        yield from _timed_steps(output, is_direct=step.is_direct and not step.follows_watermark)
+
+
+def _meet_again(sources: Sequence[SourceStep]) -> bool:
+    """Return whether the rows of one record may reach a step, an output topic or a changing store on two ways."""
+    seen: set[Step | str] = set()
+    accesses: defaultdict[str, list[str]] = defaultdict(list)
+    waiting: list[Step] = list(sources)
+    while waiting:
+        step = waiting.pop()
+        if (target := step.topic if isinstance(step, SendStep) else step) in seen:
+            return True
+        seen.add(target)
+        waiting += step.outputs
+        for store in step.stores if step.store_access != "change" else ():
+            accesses[store].append(step.store_access)
+    return any(len(kinds) > 1 and "write" in kinds for kinds in accesses.values())

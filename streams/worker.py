@@ -150,6 +150,7 @@ class Worker:
                 client,
                 lambda: description.entry(engine, standbys.ready if standbys else (), has_tls=tls.context is not None),
                 stores,
+                partial(self._roster.news, with_times=not app.idle_policy.wall_clock),
             )
             run_beside(self._announcer.run(), opened)
             first = app.graph.topics[0], 0
@@ -219,7 +220,7 @@ class Worker:
             storages = standbys.storage
         assert self._watch is not None
         ledger = TransactionLedger(client, consumer, self._name, self._watch.before_commit, codecs, app.graph.passages)
-        return StateEngine(app, ledger, partitions, wall_clock_ms, storages)
+        return StateEngine(app, ledger, partitions, wall_clock_ms, storages, progress=self._roster.progress)
 
     def _make_answers(self, engine: StateEngine, partitions: Mapping[str, int], opened: AsyncExitStack) -> Answers:
         app, standbys = self._app, self._standbys

@@ -130,3 +130,9 @@ class GroupPlaces(ABC):
             hint = "Use a partition of its assignment."
             raise NotAssigned(f"{topic}-{partition} is not assigned to this consumer.", hint=hint)
         return found
+
+
+def is_at_end(consumer: GroupPlaces, topic: str, partition: int) -> bool:
+    """Return whether a group consumer has handed out all records of a partition, and its last fetch has not failed."""
+    found = consumer._fetcher.partitions.get(TopicPartition(topic, partition))
+    return found is not None and not found.failures and found.lag(consumer._position(found)) == 0

@@ -136,6 +136,8 @@ class ExpiringTableStep(TableStep):
 class TableMapStep(PlainStep):
     """Passes on the changes of a table that is filtered or mapped, except those of keys that stay without a value."""
 
+    store_access = "change"
+
     def __init__(
         self, name: str, parts: TaskParts, view: Callable[[TaskParts], Mapped], on_error: OnError | None
     ) -> None:
@@ -152,6 +154,8 @@ class TableMapStep(PlainStep):
 
 class LookUpStep(PlainStep):
     """Combines each row with its partner in a table. ``versioned`` are its stores with history or a ttl."""
+
+    store_access = "read"
 
     is_undoable = True
 
@@ -217,6 +221,8 @@ class TableJoinStep(PlainStep):
     With ``share_a_store``, one record may change both tables at once, so the joined value before it is not known.
     """
 
+    store_access = "change"
+
     def __init__(
         self,
         name: str,
@@ -264,6 +270,8 @@ class ForeignKeyStep(PlainStep):
     The store has the partner's value of each key as it was joined last. So nothing is missed or repeated, even if the
     whole table has changed while no worker ran.
     """
+
+    store_access = "change"
 
     def __init__(
         self,

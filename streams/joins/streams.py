@@ -13,7 +13,6 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..errors import MissingKey, OnError
-from ..event_time import IDLE
 from ..rows import END, START, Headers, Origin, Record, Rows, Window, made_rows
 from ..state.store import Store, StoreSpec
 from ..steps.operations import PROCESS
@@ -189,9 +188,9 @@ class StreamJoinStep(PlainStep):
         return self._spec.function(value, other) if side == 0 else self._spec.function(other, value)
 
     @property
-    def due_ms(self) -> int | None:
-        """See Step.due_ms."""
-        return self._due[0][0] + self._parts.idle_ms if self._due else None
+    def due_time_ms(self) -> int | None:
+        """See Step.due_time_ms."""
+        return self._due[0][0] if self._due else None
 
     def on_time(self) -> None:
         """Forget what can find no partner any more, and pass on the records that count alone."""
@@ -212,10 +211,8 @@ class StreamJoinStep(PlainStep):
 
     def pass_time(self, time_ms: int) -> None:
         """See Step.pass_time. Pairs may be as old as the grace allows, and other results as the oldest record here."""
-        if time_ms != IDLE:
-            time_ms -= self._spec.grace_ms
-            time_ms = max(-1, self._spec.span(time_ms)[0] if any(self._spec.keeps) and time_ms >= 0 else time_ms)
-        super().pass_time(time_ms)
+        time_ms -= self._spec.grace_ms
+        super().pass_time(max(-1, self._spec.span(time_ms)[0] if any(self._spec.keeps) and time_ms >= 0 else time_ms))
 
 
 def _in_window(headers: Headers, start_ms: int, end_ms: int) -> Headers:

@@ -9,7 +9,8 @@ import msgspec
 
 from ottla.client import Client, OttlaError, Producer, TopicExists
 
-from .entries import LOADING, PROGRAM, STORE, SUFFIX, WorkerEntry
+from ..event_time import Newest
+from .entries import LOADING, NEWEST, PROGRAM, STORE, SUFFIX, WorkerEntry
 
 log = logging.getLogger("ottla.streams")
 
@@ -24,9 +25,17 @@ class Announcer:
     """Writes the entry that ``describe`` returns whenever it changes.
 
     Set ``changed`` if the tasks may have changed. The program, and what each of the ``stores`` means, is written once.
+    ``news`` returns what the other workers must learn of the input topics.
     """
 
-    def __init__(self, client: Client, describe: Callable[[], WorkerEntry], stores: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        describe: Callable[[], WorkerEntry],
+        stores: Mapping[str, str],
+        news: Callable[[], Mapping[str, Newest]] = dict,
+    ) -> None:
+        self._news = news
         self._client = client
         self._stores = stores
         self._describe = describe
@@ -56,14 +65,16 @@ class Announcer:
         loop = asyncio.get_running_loop()
         while True:
             entry = self._describe()
-            if self._is_due(entry, loop.time()):
-                try:
+            try:
+                if self._is_due(entry, loop.time()):
                     await producer.send(topic, msgspec.json.encode(entry), key=entry.worker.encode())
                     self._written, self._written_s = entry, loop.time()
-                except OttlaError as error:
-                    if not error.retriable:
-                        raise
-                    log.info("The roster %s is not up to date: %s", topic, error)
+                for name, newest in self._news().items():
+                    await producer.send(topic, msgspec.json.encode(newest), key=NEWEST + name.encode())
+            except OttlaError as error:
+                if not error.retriable:
+                    raise
+                log.info("The roster %s is not up to date: %s", topic, error)
             is_loading = any(task.state == LOADING for task in entry.tasks)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LOADING_S if is_loading else LAG_S):

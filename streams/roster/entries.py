@@ -13,6 +13,8 @@ STORE = b"store "
 """Begins the key of a record that says what a store means. Its value is a JSON text, and stays after the workers."""
 PROGRAM = b"program"
 """The key of a record with the newest program, as in WorkerEntry. It stays after the workers, too."""
+NEWEST = b"newest "
+"""Begins the key of a record with the largest event time of an input topic, and whether it was live, as JSON."""
 RUNNING, LOADING, STANDBY = "running", "loading", "standby"
 """The states of a task. A loading one still reads its stores. A standby is a copy of the stores of another worker."""
 

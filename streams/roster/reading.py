@@ -7,7 +7,8 @@ import msgspec
 
 from ottla.client import Client, ConsumerRecord, OttlaError
 
-from .entries import PROGRAM, STANDBY, STORE, SUFFIX, UnitProgram, WorkerEntry
+from ..event_time import InputProgress, Newest
+from .entries import NEWEST, PROGRAM, STANDBY, STORE, SUFFIX, UnitProgram, WorkerEntry
 
 log = logging.getLogger("ottla.streams")
 
@@ -21,6 +22,8 @@ class Roster:
         self.entries: dict[bytes, WorkerEntry] = {}
         self.stores: dict[str, str] = {}
         self.program: tuple[UnitProgram, ...] = ()
+        self.newest: dict[str, Newest] = {}  # as it was written last
+        self.progress = InputProgress()  # also with what this worker has seen
 
     def take(self, record: ConsumerRecord[bytes, bytes]) -> None:
         """Apply a record of the roster. Other records are ignored."""
@@ -32,6 +35,10 @@ class Roster:
                 self.stores[record.key.removeprefix(STORE).decode()] = msgspec.json.decode(
                     record.value or b"", type=str
                 )
+            elif record.key.startswith(NEWEST):
+                topic = record.key.removeprefix(NEWEST).decode()
+                self.newest[topic] = msgspec.json.decode(record.value or b"", type=Newest)
+                self.progress.note(topic, self.newest[topic])
             elif record.key == PROGRAM:
                 self.program = msgspec.json.decode(record.value or b"", type=tuple[UnitProgram, ...])
             else:
@@ -52,6 +59,15 @@ class Roster:
         """The tasks of which some worker has a copy."""
         tasks = (task for entry in self.entries.values() for task in entry.tasks)
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
+
+    def news(self, *, with_times: bool) -> dict[str, Newest]:
+        """Return the input topics of which the roster does not say yet whether they are live, or their newest time."""
+        known = {topic: self.newest.get(topic) for topic in self.progress.newest}
+        return {
+            topic: newest
+            for topic, newest in self.progress.newest.items()
+            if (old := known[topic]) is None or old.is_live != newest.is_live or (with_times and old != newest)
+        }
 
     async def follow(self, client: Client, app: str) -> None:
         """Read the roster until cancelled."""

@@ -16,6 +16,7 @@ from ottla.client import OttlaError
 
 from ..app import App
 from ..engine import Engine
+from ..event_time import InputProgress
 from ..queries.answers import Answers
 from ..queries.asking import Queries
 from ..queries.questions import Part, Question
@@ -38,7 +39,7 @@ CRASH_STEPS_MAX = 20
 class Member:
     """One worker. ``units`` has its tasks, by unit and partition number."""
 
-    def __init__(self, app: App, topics: Topics, storages: Storages) -> None:
+    def __init__(self, app: App, topics: Topics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
         self._topics = topics
         self._outputs = MemoryOutputs(topics)
@@ -51,7 +52,7 @@ class Member:
         if app.is_transactional:
             self.inputs = ledger = MemoryLedger(topics, app.graph.topics, self._note_commit)
             partitions = dict.fromkeys(app.graph.topics, topics.partitions)
-            self.engine = StateEngine(app, ledger, partitions, topics.now_ms, storages, is_test=True)
+            self.engine = StateEngine(app, ledger, partitions, topics.now_ms, storages, is_test=True, progress=progress)
         else:
             self.inputs = MemoryInputs(topics, self._note_commit)
             self.engine = Engine(app, self.inputs, self._outputs, is_test=True)
@@ -129,6 +130,7 @@ class Group:
         self._storages = storages
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
         self._app: App | None = None
+        self._progress = InputProgress()  # as the roster has it on a cluster
         self.members: list[Member] = []
         self.queries = Queries("")
 
@@ -137,7 +139,7 @@ class Group:
         self._create_topics(app)
         self._serve_queries(app)
         while len(self.members) < self._size:
-            self.members.append(Member(app, self._topics, self._storages))
+            self.members.append(Member(app, self._topics, self._storages, self._progress))
             await self.members[-1].start()
         units = [(unit, number) for unit in app.graph.units for number in range(self._topics.partitions)]
         if self._size > 1:
@@ -180,6 +182,13 @@ class Group:
 
     async def until_idle(self) -> None:
         """Wait until the workers have handled all input. Raises the error of one that has failed."""
+        await self._until_handled()
+        for member in self.members:
+            if isinstance(member.engine, StateEngine):
+                member.engine.refresh()
+        await self._until_handled()
+
+    async def _until_handled(self) -> None:
         while True:
             for _ in range(TURNS):
                 await asyncio.sleep(0)

@@ -8,11 +8,13 @@ import logging
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from math import inf
 from typing import Any, Protocol
 
 from ottla.client import OttlaError, TransactionAborted
 
 from ..app import App
+from ..event_time import InputProgress, TimeContext
 from ..joins.everywhere import WholeTable
 from ..outputs import Outputs
 from ..rows import Batch, Place, Rows
@@ -23,7 +25,7 @@ from .changelog import Changelogs
 from .inbox import Inbox
 from .storage import Storages, in_memory
 from .store import Store
-from .task import StateTask
+from .task import StateTask, TaskInputs
 
 log = logging.getLogger("ottla.streams")
 
@@ -31,9 +33,11 @@ COMMIT_S = 1.0
 QUIET_COMMIT_S = 0.1
 """How long a transaction lasts, and how long if there is nothing more to do."""
 TICK_S = 0.5
-"""How often at most steps that depend on time are asked whether something is due."""
+"""How often steps that depend on time are asked whether something is due."""
+MARK_MS = 1_000
+"""How often idle inputs move their watermarks, and tasks before an ordered topic write marks without being asked."""
 CALLS_S = 10.0
-"""A commit waits this long for asynchronous calls."""
+"""The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
 END_POLL_S = 0.05
 """How often a task whose records wait for another partition looks whether that is at its end."""
 INBOX_MAX = 20_000
@@ -111,7 +115,9 @@ class StateEngine:
     """Runs the tasks of one worker, with exactly one effect of each record.
 
     ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the place
-    for the stores of a task.
+    for the stores of a task. ``progress`` is what it knows of the inputs of other workers.
+
+    In a test the engine does not look at the clock regularly, so that virtual time can pass at once: see ``refresh``.
     """
 
     def __init__(
@@ -123,6 +129,7 @@ class StateEngine:
         storages: Storages = in_memory,
         *,
         is_test: bool = False,
+        progress: InputProgress | None = None,
     ) -> None:
         self._app = app
         self._graph = app.graph
@@ -131,16 +138,23 @@ class StateEngine:
         self._now_ms = now_ms
         self._storages = storages
         self._is_test = is_test
-        units = self._graph.units
-        self._units = units
-        self._count_tasks()
+        self._units = self._graph.units
+        self._units_before = {topic: sorted(self._graph.units_before(topic)) for topic in self._graph.passages}
+        self._progress = InputProgress() if progress is None else progress
+        warns = set(self._graph.topics) - self._graph.tables if self._graph.follows_time else set[str]()
+        time = TimeContext(app.idle_policy, self._progress, self._graph.partners, warns, is_watched=not is_test)
+        self._time = time if self._graph.has_watermarks else None
+        self._are_marks_wanted = False
+        self._marked_ms = 0
         self._current = _Current()
         self._reading: asyncio.Task[Sequence[Batch]] | None = None
         self._news = asyncio.Event()
         self._read: list[Batch] = []  # what was read before ``lose``, and is not in an inbox yet
         self._leaving = 0  # calls of ``give_up`` that wait
         self._is_hurried = False
-        self._ticked_s = 0.0
+        self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
+        self._has_lost = False  # whether results of a task that is gone wait for the commit
+        self._ticked_s = -inf
         self._owned: set[Place] = set()
         self._paused: set[Place] = set()
         self._inboxes: dict[Place, Inbox] = {}
@@ -151,16 +165,11 @@ class StateEngine:
         self.is_ending = False
         self.large: set[Place] = set()  # the tasks with large stores that this worker had at its end
 
-    def _count_tasks(self) -> None:
-        before = {topic: self._graph.units_before(topic) for topic in self._graph.passages}
-        self._tasks_before = {topic: sum(self._partitions[unit] for unit in names) for topic, names in before.items()}
-
     async def _follow_partitions(self) -> None:
         """Abort the transaction if an input has grown, so that the steps are made anew and wait for its new tasks."""
         partitions = await self._ledger.partitions()
         if partitions != self._partitions:
             self._partitions = partitions
-            self._count_tasks()
             raise TransactionAborted("the number of partitions of an input has changed.")
 
     # --- the group ---------------------------------------------------------------------------------------------------
@@ -173,7 +182,10 @@ class StateEngine:
             is_whole = all((other, number) in self._owned for other in self._units[unit])
             if is_whole and (unit, number) not in self.tasks:
                 storage = self._storages(unit, number)
-                task = self.tasks[unit, number] = StateTask(self._graph, unit, number, self._make_parts, storage)
+                may_have_more = partial(self._may_have_more, number)
+                inputs = TaskInputs(self._inbox((unit, number)), may_have_more, self._senders, self._progress)
+                task = StateTask(self._graph, unit, number, self._make_parts, storage, inputs)
+                self.tasks[unit, number] = task
                 task.start(self._ledger.changelogs, self._news.set)
 
     async def give_up(self, places: Collection[Place]) -> None:
@@ -197,7 +209,9 @@ class StateEngine:
             if (inbox := self._inboxes.get(place)) is not None:
                 inbox.clear(topic)
             if (task := self.tasks.pop(place, None)) is not None:
+                self._has_lost |= bool(self._current.waiting) or not self._current.is_over.is_set()
                 task.drop()
+                self._news.set()
 
     def _drop_read(self, places: Collection[Place]) -> None:
         """Forget what was just read of these partitions. If they come back, it comes again."""
@@ -219,13 +233,20 @@ class StateEngine:
             stores,
             app.limits,
             self._is_test,
-            self._graph.follows_time,
+            self._time,
             self._now_ms,
-            app.idle_ms,
             times,
-            tasks_before=self._tasks_before,
+            ordered=self._graph.ordered,
             whole=self._whole,
         )
+
+    def _inbox(self, place: Place) -> Inbox:
+        if place not in self._inboxes:
+            self._inboxes[place] = Inbox(self._units[place[0]])
+        return self._inboxes[place]
+
+    def _senders(self, topic: str) -> dict[str, int]:
+        return {unit: self._partitions[unit] for unit in self._units_before[topic]}
 
     # --- the loop ----------------------------------------------------------------------------------------------------
 
@@ -233,10 +254,26 @@ class StateEngine:
     def is_idle(self) -> bool:
         """Whether nothing waits to be handled or committed."""
         has_read = bool(self._read) or (self._reading is not None and self._reading.done())
-        return self._current.is_over.is_set() and not has_read and not self._has_work()
+        is_due = self._time is not None and self._ticked_s == -inf
+        is_busy = has_read or is_due or self._has_work() or self._waits_for_marks()
+        return self._current.is_over.is_set() and not is_busy
+
+    def refresh(self) -> None:
+        """Look at the clock soon."""
+        self._ticked_s = -inf
+        self._news.set()
+
+    def _want_marks(self) -> None:
+        if any(task.feeds_ordered for task in self._loaded()):
+            self._are_marks_wanted = True
+            self._news.set()
+
+    def _waits_for_marks(self) -> bool:
+        return bool(self._graph.ordered) and any(task.merge.waits_for_marks for task in self._loaded())
 
     async def run(self) -> None:
         """Work until cancelled. Raises StepFailed, and errors of the client. The open transaction is aborted then."""
+        self._progress.listeners.append(self._want_marks)
         try:
             await self._load_whole_tables()
             while True:
@@ -246,6 +283,8 @@ class StateEngine:
                 self._check_whole_tables()
                 self._take()
                 self._tick()
+                if self._waits_for_marks():
+                    self._progress.request_marks()
                 if not self._has_work():
                     await self._wait(END_POLL_S if self._awaits_end() else self._until_due_s())
                     continue
@@ -255,6 +294,7 @@ class StateEngine:
                     if not aborted.retriable:
                         raise
                     log.warning("A transaction was aborted, so its records are handled again: %s", aborted)
+                    self._is_slow = True
                     self._roll_back()
                 except OttlaError as error:
                     if error.code != "OTTLA-READ-AGAIN":
@@ -265,6 +305,7 @@ class StateEngine:
                     self._current.is_over.set()
         finally:
             self.is_ending = True
+            self._progress.listeners.remove(self._want_marks)
             self.large = {place for place, task in self.tasks.items() if task.is_heavy}
             for following in self._following:
                 following.cancel()
@@ -288,7 +329,7 @@ class StateEngine:
     async def _follow(self, topic: str, is_loaded: asyncio.Event) -> None:
         async for batches in self._ledger.follow(topic):
             self._whole[topic].put(batches)
-            self._ticked_s = 0.0  # steps may look for changes at once
+            self._ticked_s = -inf  # steps may look for changes at once
             self._news.set()
             if not batches:
                 is_loaded.set()  # the first time
@@ -300,12 +341,12 @@ class StateEngine:
 
     def _has_work(self) -> bool:
         """Whether a transaction would write something."""
-        return bool(self._current.waiting) or self._has_records() or any(task.has_news for task in self._loaded())
+        has_news = self._are_marks_wanted or any(task.has_news or task.steps.is_busy for task in self._loaded())
+        return has_news or bool(self._current.waiting) or self._has_records()
 
     def _has_records(self) -> bool:
         """Whether a task could handle a record now."""
-        inboxes = ((place[1], self._inboxes.get(place)) for place, task in self.tasks.items() if task.is_loaded)
-        return any(inbox is not None and inbox.has_next(partial(self._may_have_more, at)) for at, inbox in inboxes)
+        return any(task.merge.has_next for task in self._loaded())
 
     def _awaits_end(self) -> bool:
         """Whether records may wait for another partition to reach its end, which it can without returning a record."""
@@ -332,10 +373,7 @@ class StateEngine:
             done, self._reading = self._reading, None
             read += done.result()
         for batch in read:
-            place = self._graph.unit_of(batch.topic), batch.partition
-            inbox = self._inboxes.get(place)
-            if inbox is None:
-                inbox = self._inboxes[place] = Inbox(self._units[place[0]])
+            inbox = self._inbox((self._graph.unit_of(batch.topic), batch.partition))
             inbox.add(batch)
             if inbox.counts[batch.topic] > INBOX_MAX and batch.place not in self._paused:
                 self._paused.add(batch.place)
@@ -347,59 +385,94 @@ class StateEngine:
 
     def _until_due_s(self) -> float | None:
         """Return how long the engine may wait for records, or None for ever."""
+        if self._time is None:
+            return None
+        if not self._is_test:
+            return TICK_S
         ready = (task.steps for task in self.tasks.values() if task.loading is not None and task.loading.done())
         due_ms = min((due_ms for steps in ready if (due_ms := steps.due_ms) is not None), default=None)
-        if not self._graph.follows_time or due_ms is None:
-            return None
-        return max(TICK_S, (due_ms - self._now_ms()) / 1000)
+        return None if due_ms is None else max(TICK_S, (due_ms - self._now_ms()) / 1000)
 
-    def _has_handled_all(self, inbox: Inbox | None, number: int, topic: str) -> bool:
-        return (inbox is None or not inbox.counts[topic]) and not self._may_have_more(number, topic)
+    def _has_handled_all(self, place: Place, topic: str) -> bool:
+        return not self._inbox(place).counts[topic] and not self._may_have_more(place[1], topic)
 
     def _tick(self) -> None:
         """Let steps that depend on time notice that time passes."""
-        now_s = asyncio.get_running_loop().time()
-        if not self._graph.follows_time or now_s - self._ticked_s < TICK_S:
+        now_s, now_ms = asyncio.get_running_loop().time(), self._now_ms()
+        if self._time is None or now_s - self._ticked_s < TICK_S:
             return
         self._ticked_s = now_s
-        for (unit, number), task in self.tasks.items():
-            if task.is_loaded:
-                inbox = self._inboxes.get((unit, number))
-                task.steps.tick(partial(self._has_handled_all, inbox, number))
+        if not self._is_test:
+            now_ms -= now_ms % MARK_MS
+            if now_ms != self._marked_ms:
+                self._marked_ms = now_ms
+                self._want_marks()
+        for task in self._loaded():
+            task.steps.tick(now_ms, partial(self._has_handled_all, (task.unit, task.number)))
+            if task.steps.failures.stopped is not None:
+                raise task.steps.failures.stopped
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
     async def _transact(self) -> None:
+        """Handle records for a while, and commit the results.
+
+        The cluster aborts a transaction that lasts long. So if functions may be slow, it begins only after them.
+        """
         self._current.is_over.clear()
-        loop = asyncio.get_running_loop()
-        began_s = loop.time()
-        async with self._ledger.begin() as outputs:
-            self._current.open(outputs)
-            try:
-                while True:
-                    await self._handle(outputs, began_s + COMMIT_S)
-                    until_s = began_s + (COMMIT_S if self._has_records() else QUIET_COMMIT_S)
-                    if self._is_hurried or loop.time() >= until_s:
-                        break
-                    await self._wait(until_s - loop.time())
-                    self._take()
-                    self._tick()
-                await self._until_calls_end()
-                for task in self._loaded():
-                    task.write_changes(outputs, self._partitions)
-                await outputs.room()
-                await self._follow_partitions()
-                # Records read since then belong to the next transaction. From here to the commit no other task runs.
-                self._take()
-                left = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
-                outputs.consumed_up_to({place: offset for some in left for place, offset in some.items()})
-            finally:
-                self._is_hurried = False
-                self._current.close()
+        is_early = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
+        is_early |= any(counts.is_slow for counts in self.counts.values())
+        try:
+            if is_early:
+                await self._work(None)
+            async with self._ledger.begin() as outputs:
+                self._current.open(outputs)
+                try:
+                    if not is_early:
+                        await self._work(outputs)
+                    await self._finish(outputs)
+                finally:
+                    self._current.close()
+        finally:
+            self._is_hurried = False
+        self._is_slow = self._has_lost = False
         for task in self._loaded():
             task.commit()
 
-    async def _handle(self, outputs: TransactionOutputs, until_s: float) -> None:
+    async def _work(self, outputs: TransactionOutputs | None) -> None:
+        """Handle the records of one transaction."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        while True:
+            await self._handle(outputs, began_s + COMMIT_S)
+            until_s = began_s + (COMMIT_S if self._has_records() else QUIET_COMMIT_S)
+            if self._is_hurried or loop.time() >= until_s:
+                break
+            await self._wait(until_s - loop.time())
+            self._take()
+            self._tick()
+        await self._until_calls_end()
+
+    async def _finish(self, outputs: TransactionOutputs) -> None:
+        """Add the changes of the stores, the marks and the positions to the transaction."""
+        if self._has_lost:
+            raise TransactionAborted("this worker has lost a task whose results were not committed.")
+        if self._waits_for_marks():
+            self._progress.request_marks()
+        are_wanted = self._are_marks_wanted or any(task.has_sent for task in self.tasks.values())
+        self._are_marks_wanted = False
+        for task in self._loaded():
+            self._check(task)
+            task.write_changes(outputs)
+            task.write_marks(outputs, self._partitions, are_wanted=are_wanted)
+        await outputs.room()
+        await self._follow_partitions()
+        # Records read since then belong to the next transaction. From here to the commit no other task runs.
+        self._take()
+        left = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
+        outputs.consumed_up_to({place: offset for some in left for place, offset in some.items()})
+
+    async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
         """Let all tasks handle what they can handle now, in turns, until this time of the loop."""
         loop, idle = asyncio.get_running_loop(), 0
         while idle < len(self.tasks) and loop.time() < until_s:
@@ -408,7 +481,8 @@ class StateEngine:
             idle += 1
             if self._handle_some(place, task):
                 idle = 0
-                await outputs.room()
+                if outputs is not None:
+                    await outputs.room()
                 if sum(each.changed_bytes for each in self.tasks.values()) > self._app.memory_bytes / 4:
                     self._is_hurried = True
                     return
@@ -416,23 +490,23 @@ class StateEngine:
 
     def _handle_some(self, place: Place, task: StateTask) -> bool:
         """Let a task handle its next records. Returns False if there are none."""
-        inbox = self._inboxes.get(place)
-        if inbox is None or not task.is_loaded or task.steps.is_full:
+        if not task.is_loaded or task.steps.is_full:
             return False
-        batch = inbox.next(partial(self._may_have_more, place[1]), task.pace.records)
-        if batch is None:
-            return False
+        count = 0
         task.pace.begin()
         try:
-            task.steps.feed(batch)
+            count = task.merge.handle(task.pace.records)
         except OttlaError:
             if not task.must_start_again:
                 raise
-        task.pace.end(len(batch.offsets))
         self._check(task)
-        if batch.place in self._paused and inbox.counts[batch.topic] < INBOX_MAX // 2:
-            self._paused.discard(batch.place)
-            self._ledger.resume(batch.place)
+        if not count:
+            return False
+        task.pace.end(count)
+        for topic, unread in self._inbox(place).counts.items():
+            if (topic, task.number) in self._paused and unread < INBOX_MAX // 2:
+                self._paused.discard((topic, task.number))
+                self._ledger.resume((topic, task.number))
         return True
 
     def _loaded(self) -> list[StateTask]:
@@ -445,15 +519,22 @@ class StateEngine:
             raise task.steps.failures.stopped
 
     async def _until_calls_end(self) -> None:
-        try:
-            async with asyncio.timeout(CALLS_S):
-                for task in list(self.tasks.values()):
-                    while task.steps.is_busy and task.steps.failures.stopped is None:
-                        self._news.clear()
-                        await self._news.wait()
-                    self._check(task)
-        except TimeoutError:
-            raise TransactionAborted(f"some calls did not end within {CALLS_S:g} s.") from None
+        """Wait for all asynchronous calls. Only the ``timeout`` of their steps limits that."""
+        loop = asyncio.get_running_loop()
+        began_s, limit_s = loop.time(), CALLS_S
+        while True:
+            for task in self.tasks.values():
+                self._check(task)
+            if not (steps := sorted({name for task in self.tasks.values() for name in task.steps.busy_steps})):
+                return
+            self._news.clear()
+            try:
+                async with asyncio.timeout_at(began_s + limit_s):
+                    await self._news.wait()
+            except TimeoutError:
+                message = "The commit has waited %g s for a call of %s, and so have all other records of this worker."
+                log.warning(f"{message} The step's option timeout limits that.", limit_s, " and ".join(steps))
+                limit_s *= 2
 
     def _roll_back(self) -> None:
         """Return to the state of the last commit. The records that were read since then come again."""
@@ -466,6 +547,7 @@ class StateEngine:
 
     def _undo(self) -> None:
         self._current.waiting.clear()
+        self._has_lost = False
         for task in self.tasks.values():
             if task.must_start_again:
                 task.start(self._ledger.changelogs, self._news.set)

@@ -105,6 +105,7 @@ class Expiry:
 class ExpiryStep(Step):
     """Deletes the entries of a store that have expired. It follows the watermarks of all steps that use the store."""
 
+    store_access = "change"
     changes_values = False
     is_undoable = is_repeatable = True
 
@@ -112,16 +113,15 @@ class ExpiryStep(Step):
         super().__init__(name, parts)
         expiry = parts.store(spec).expiry
         assert expiry is not None
-        self._expiry = expiry
+        self._expiry, self._ttl_ms = expiry, spec.ttl_ms
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
 
-    @property
-    def due_ms(self) -> int | None:
-        """See Step.due_ms."""
-        due_ms = self._expiry.due_time_ms
-        return None if due_ms is None else due_ms + self._parts.idle_ms
+    def next_due_ms(self, time_ms: int) -> int:
+        """See Step.next_due_ms."""
+        due_ms, first_new_ms = self._expiry.due_time_ms, time_ms + self._ttl_ms
+        return max(time_ms + 1, first_new_ms if due_ms is None else min(due_ms, first_new_ms))
 
     def on_time(self) -> None:
         """See Step.on_time."""

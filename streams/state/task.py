@@ -3,21 +3,38 @@
 import asyncio
 import json
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from ottla.client import OttlaError
 
-from ..event_time import mark
+from ..event_time import InputProgress
 from ..graph import Graph
 from ..outputs import Outputs
 from ..pace import Pace
+from ..repartition import Mark, channel_of
 from ..rows import made_rows
 from ..steps.step import TaskParts
 from ..task import Task
 from .changelog import Changelogs
+from .channels import Channels
+from .inbox import Inbox
 from .loading import FEW_RECORDS, TIMES, Loading
+from .merge import Merge
 from .storage import Storage
 from .store import Store
+
+
+class TaskInputs(NamedTuple):
+    """Where the records of a task come from.
+
+    ``may_have_more`` tells whether a topic has records that are not in the inbox. ``senders`` returns the number of
+    tasks of each unit that writes to a repartition topic.
+    """
+
+    inbox: Inbox
+    may_have_more: Callable[[str], bool]
+    senders: Callable[[str], dict[str, int]]
+    progress: InputProgress
 
 
 class StateTask:
@@ -33,14 +50,16 @@ class StateTask:
         number: int,
         make_parts: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskParts],
         storage: Storage,
+        inputs: TaskInputs,
     ) -> None:
+        self._inputs = inputs
         self.unit, self.number = unit, number
         self._graph = graph
         self._make_parts = make_parts
         self.storage = storage
         self._loadings: list[Loading] = []
         self._times: dict[str, int] = {}  # as they were committed
-        self._marks: dict[str, int] = {}
+        self._marks: dict[str, int] = {}  # the watermarks in the last marks
         self._positions: dict[str, int] = {}  # up to where each changelog is applied, or a little before that
         self._sent: dict[str, int] = {}  # the number of records for each changelog in the open transaction
         self.loading: asyncio.Task[None] | None = None
@@ -48,8 +67,16 @@ class StateTask:
         self._begin({})
 
     def _begin(self, stores: dict[str, Store[Any, Any]]) -> None:
-        self._parts = self._make_parts(stores, dict(self._times))
-        self.steps = Task(self._graph, self.unit, self._parts)
+        graph, inputs = self._graph, self._inputs
+        self._parts = parts = self._make_parts(stores, dict(self._times))
+        parts.channel = channel_of(self.unit, self.number)
+        self.steps = Task(graph, self.unit, parts)
+        channels = {}
+        for topic in inputs.inbox.queues.keys() & graph.passages:
+            store = parts.store(graph.ordered[topic]) if topic in graph.ordered else None
+            channels[topic] = Channels(topic, inputs.senders(topic), parts.times, store)
+        channels = dict(sorted(channels.items()))
+        self.merge = Merge(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
 
     @property
     def stores(self) -> dict[str, Store[Any, Any]]:
@@ -121,9 +148,10 @@ class StateTask:
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
-    def write_changes(self, outputs: Outputs, partitions: Mapping[str, int]) -> None:
-        """Send what has changed since the last commit. ``partitions`` has the number of partitions by topic."""
+    def write_changes(self, outputs: Outputs) -> None:
+        """Send what has changed in the stores since the last commit."""
         times = self._parts.times
+        self.merge.save()
         for store in self.stores.values():
             changes = list(store.changes())
             if store.spec.keeps_times and times != self._times:
@@ -134,12 +162,29 @@ class StateTask:
                 rows = made_rows(store.spec.changelog, keys, values, nows, [()] * len(keys))
                 outputs.send(store.spec.changelog, rows, rows, self.number)
                 self._sent[store.spec.changelog] = len(changes)
-        for topic, time_ms in self._parts.marks.items():
-            if self._marks.get(topic) != time_ms:
-                headers = mark(f"{self.unit} {self.number}", time_ms)
-                rows = made_rows(topic, [None], [None], [self._parts.now_ms()], [headers])
+
+    def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], *, are_wanted: bool) -> None:
+        """Tell the next tasks how far this one has come. ``partitions`` has the number of partitions by topic.
+
+        With ``are_wanted``, ordered topics get marks even if the watermark has not moved.
+        """
+        parts = self._parts
+        for topic, time_ms in parts.marks.items():
+            if self._marks.get(topic) != time_ms or (are_wanted and topic in parts.ordered):
+                mark = Mark(parts.channel, time_ms, self.merge.is_at_end, topic in parts.sent)
+                rows = made_rows(topic, [None], [None], [parts.now_ms()], [mark.headers])
                 for number in range(partitions[topic]):
                     outputs.send(topic, rows, rows, number)
+
+    @property
+    def has_sent(self) -> bool:
+        """Whether the open transaction has records of this task for an ordered topic."""
+        return bool(self._parts.sent)
+
+    @property
+    def feeds_ordered(self) -> bool:
+        """Whether other tasks may wait for the marks of this one."""
+        return any(topic in self._parts.ordered for topic in self._parts.marks)
 
     @property
     def has_news(self) -> bool:
@@ -155,6 +200,7 @@ class StateTask:
     def commit(self) -> None:
         """Note that the present state is durable in the cluster."""
         self._times, self._marks = dict(self._parts.times), dict(self._parts.marks)
+        self._parts.sent.clear()
         for store in self.stores.values():
             store.commit()
         times = json.dumps(self._times).encode()

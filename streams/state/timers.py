@@ -3,7 +3,8 @@
 A timer is an entry of a store, so it survives its worker, and it belongs to the same transaction as all other effects.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
@@ -15,10 +16,11 @@ from ottla.client.serializers import FunctionCodec
 
 from ..errors import OnError
 from ..event_time import NEVER
-from ..rows import Rows, Timer, made_rows
+from ..rows import Record, Rows, TimedBatch, Timer, made_rows
 from ..steps.operations import PROCESS, Function
 from ..steps.plain import PlainStep
 from ..steps.step import TaskParts
+from ..values import copied
 from .grouped import ALWAYS
 from .store import Store, StoreSpec
 
@@ -28,10 +30,15 @@ EVENT, WALL = 0, 1
 """The clocks, as the store has them."""
 TimerKey = tuple[int, Any]
 """The clock, and the record's key and the timer's name."""
+STALE_MIN = 1_000
+"""The indexes of timers are rebuilt when they may have this many entries of former timers, and mostly such."""
 
 
 class _Due(NamedTuple):
+    """An entry of a heap. Timers of one time fire in the order of their encoded keys."""
+
     due_ms: int
+    order: bytes
     number: int
     key: TimerKey
 
@@ -40,9 +47,10 @@ class TimedProcess(PlainStep):
     """Calls a function for each record, and ``on_time`` for each record whose timer is due.
 
     The record then has the time at which its timer was due. The store has that time, the headers and the value.
-    """
 
-    is_undoable = True
+    A timer is due when the watermark reaches it. If another partition holds the watermark back, a key's timers are also
+    due when a record of that key comes whose own partition has passed them. So no record overtakes its key's timers.
+    """
 
     def __init__(
         self,
@@ -54,60 +62,88 @@ class TimedProcess(PlainStep):
         timers: StoreSpec,
         on_error: OnError | None,
     ) -> None:
-        stores = [parts.store(spec) for spec in specs]
-        super().__init__(name, parts, PROCESS, lambda record: function(record, *stores), on_error)
-        self._handle = self._function
-        finish = PROCESS.finish
-        assert finish is not None
-        self._fire = lambda record: finish(on_time(record, *stores))
+        super().__init__(name, parts, PROCESS, function, on_error)
+        self._stores = [parts.store(spec) for spec in specs]
+        self._on_record, self._on_timer = partial(self._call, function), partial(self._call, on_time)
         self._timers: Store[TimerKey, Any] = parts.store(timers)
+        self._order = timers.codecs[0].encode
         self._due: tuple[list[_Due], list[_Due]] = [], []  # heaps by clock; some entries are out of date
+        self._names: dict[bytes, set[str]] = {}  # of the timers in event time by encoded key; also of former ones
         self._numbers = count()
-        for key, (due_ms, *_) in self._timers.items():
-            heappush(self._due[key[0]], _Due(due_ms, next(self._numbers), key))
+        self._scheduled = self._scheduled_max = 0  # entries since the last rebuild
+        self._rebuild()
         self.time_ms = parts.times.get(timers.name, NEVER)
+
+    def _rebuild(self) -> None:
+        for heap in self._due:
+            heap.clear()
+        self._names.clear()
+        self._scheduled = 0
+        for key, (due_ms, *_) in self._timers.items():
+            self._schedule(key, due_ms)
+        self._scheduled_max = 4 * self._scheduled + STALE_MIN
+
+    def _schedule(self, key: TimerKey, due_ms: int) -> None:
+        heappush(self._due[key[0]], _Due(due_ms, self._order(key), next(self._numbers), key))
+        self._scheduled += 1
+        if key[0] == EVENT:
+            self._names.setdefault(self._order((EVENT, ("", key[1][1]))), set()).add(key[1][0])
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
         self._counts.records += len(rows.values)
-        self._call(self._handle, rows)
+        batch, failures = rows.batch, self._parts.failures
+        for place in range(len(rows.values)):
+            own_ms = batch.own[rows.indices[place]] if isinstance(batch, TimedBatch) else NEVER
+            if own_ms > self.time_ms:
+                self._fire_of_key(rows.keys[place], own_ms)
+            if failures.stopped is not None:
+                return
+            self._handle(self._on_record, rows.part(place, place + 1))
+            self.on_time()  # a record that is out of order may set a timer that is already due
         self._parts.times[self._timers.spec.name] = self.time_ms
 
-    def _call(self, function: Function, rows: Rows) -> None:
-        """Call a function for each record, set the timers among its results, and pass on the others."""
+    def _handle(self, function: Function, row: Rows) -> None:
+        self._function = function
+        self._atomically(self._pass_on_results, row)
+        if self._scheduled > self._scheduled_max:
+            self._rebuild()
 
-        def without_timers(record: Any) -> list[Any]:  # runs in the record's savepoint
-            results = function(record)
-            for timer in results:
-                if isinstance(timer, Timer):
-                    self._set(timer)
-            return [result for result in results if not isinstance(result, Timer)]
+    def _pass_on_results(self, row: Rows) -> None:
+        results, row = self._results(row.records(), row)
+        if any(results):
+            self.pass_on(self._operation.combine(results, row))
 
-        def handle(some: Rows) -> None:
-            self._function = without_timers
-            self.pass_on(self._operation.combine(*self._results(some.records(), some)))
-
-        self._atomically(handle, rows)
+    def _call(self, function: Function, record: Record[Any, Any]) -> list[Any]:
+        """Call a function, set the timers among its results, and return the others."""
+        assert PROCESS.finish is not None
+        results = PROCESS.finish(function(record, *self._stores))
+        for result in results:
+            if isinstance(result, Timer):
+                self._set(result)
+        return [result for result in results if not isinstance(result, Timer)]
 
     def _set(self, timer: Timer) -> None:
         record, clock = timer.record, WALL if timer.wall else EVENT
         key = clock, (timer.name, record.key)
         if timer.after_ms is None:
-            if key in self._timers:
-                del self._timers[key]
+            self._timers.pop(key, None)
             return
         due_ms = timer.after_ms + (self._parts.now_ms() if timer.wall else record.timestamp_ms)
         self._timers[key] = due_ms, record.headers, record.value
-        heappush(self._due[clock], _Due(due_ms, next(self._numbers), key))
+        self._schedule((clock, (timer.name, copied(record.key))), due_ms)
+
+    # --- firing ------------------------------------------------------------------------------------------------------
+
+    @property
+    def due_time_ms(self) -> int | None:
+        """See Step.due_time_ms."""
+        return self._due[EVENT][0].due_ms if self._due[EVENT] else None
 
     @property
     def due_ms(self) -> int | None:
         """See Step.due_ms."""
-        event, wall = self._due
-        found = [wall[0].due_ms] if wall else []
-        if event:
-            found.append(event[0].due_ms + self._parts.idle_ms)
-        return min(found, default=None)
+        return self._due[WALL][0].due_ms if self._due[WALL] else None
 
     def on_time(self) -> None:
         """See Step.on_time."""
@@ -118,20 +154,26 @@ class TimedProcess(PlainStep):
         self._fire_until(WALL, self._parts.now_ms())
 
     def _fire_until(self, clock: int, now_ms: int) -> None:
-        while due := list(self._take_due(clock, now_ms)):
-            keys, values, times, headers = zip(*due, strict=True)
-            self._call(self._fire, made_rows(self.name, keys, values, times, headers))
-            if self._parts.failures.stopped is not None:
-                return
-
-    def _take_due(self, clock: int, now_ms: int) -> Iterator[tuple[Any, Any, int, Sequence[Any]]]:
         heap = self._due[clock]
-        while heap and heap[0].due_ms <= now_ms:
-            due_ms, _, key = heappop(heap)
-            found = self._timers.get(key)
-            if found is not None and found[0] == due_ms:
-                del self._timers[key]
-                yield key[1][1], found[2], due_ms, found[1]
+        while heap and heap[0].due_ms <= now_ms and self._parts.failures.stopped is None:
+            due = heappop(heap)
+            found = self._timers.get(due.key)
+            if found is not None and found[0] == due.due_ms:
+                self._fire(due.key)
+
+    def _fire_of_key(self, plain: Any, until_ms: int) -> None:
+        """Fire the timers of one key that are due by this time, in order."""
+        encoded = self._order((EVENT, ("", plain)))
+        while self._parts.failures.stopped is None and (names := self._names.get(encoded)):
+            keys = [key for name in names if (key := (EVENT, (name, plain))) in self._timers]
+            first = min(((self._timers[key][0], self._order(key), key) for key in keys), default=None)
+            if first is None or first[0] > until_ms:
+                return
+            self._fire((EVENT, (first[2][1][0], copied(plain))))
+
+    def _fire(self, key: TimerKey) -> None:
+        due_ms, headers, value = self._timers.pop(key)
+        self._handle(self._on_timer, made_rows(self.name, [key[1][1]], [value], [due_ms], [headers]))
 
 
 ARRAY_OF_3 = b"\x93"

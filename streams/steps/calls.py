@@ -120,10 +120,19 @@ class CallStep(Step):
         self._parts.moved()
 
     def _release(self) -> None:
-        """Pass on the results of all calls before the oldest one that still runs."""
+        """Pass on the results of all calls before the oldest one that still runs, and the watermarks between them."""
+        while self._begun and self._begun[0].is_done and self._parts.failures.stopped is None:
+            self._release_until(self._times[0][0] if self._times else self._fed)
+            self._pass_times()
+
+    @property
+    def _released(self) -> int:
+        return self._fed - len(self._begun) - len(self._waiting)
+
+    def _release_until(self, count: int) -> None:
         done: list[_Call] = []
         failures = self._parts.failures
-        while self._begun and self._begun[0].is_done and failures.stopped is None:
+        while self._begun and self._begun[0].is_done and self._released < count and failures.stopped is None:
             call = self._begun[0]
             if call.error is None:
                 done.append(call)
@@ -138,7 +147,6 @@ class CallStep(Step):
             calls = list(group)
             rows = Rows._make((*zip(*(call.row for call in calls), strict=True), calls[0].batch))
             self.pass_on(self._operation.combine([call.result for call in calls], rows))
-        self._pass_times()
 
     def pass_time(self, time_ms: int) -> None:
         """See Step.pass_time. The time follows the records that came before it."""
@@ -146,6 +154,5 @@ class CallStep(Step):
         self._pass_times()
 
     def _pass_times(self) -> None:
-        released = self._fed - len(self._begun) - len(self._waiting)
-        while self._times and self._times[0][0] <= released:
+        while self._times and self._times[0][0] <= self._released:
             super().pass_time(self._times.popleft()[1])

@@ -11,10 +11,11 @@ from ottla.client.produce.encoding import header_list
 from ottla.client.serializers import encoder_for
 
 from ..event_time import NEVER
-from ..rows import Headers, Origin, Rows
+from ..repartition import ORDER, ORDER_TIMES
+from ..rows import Headers, Origin, Rows, TimedBatch
 from .operations import MAP, Function
 from .plain import PlainStep
-from .source import milliseconds, unless_none
+from .source import WRITTEN, milliseconds, unless_none
 from .step import TaskParts
 from .topic_limits import REPARTITION_TIMESTAMP, TIMESTAMP, Limits
 
@@ -34,7 +35,7 @@ class SendStep(PlainStep):
         self, name: str, parts: TaskParts, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
     ) -> None:
         super().__init__(name, parts, MAP, bytes)
-        self._topic = topic
+        self.topic = topic
         self._key = key
         self._value = value
 
@@ -52,25 +53,25 @@ class SendStep(PlainStep):
             keys, plain_keys = ([column[place] for place in kept.keys] for column in (keys, rows.keys))
             kept = kept._replace(keys=plain_keys)
         limits = self._parts.limits
-        encoded, accepted = kept._replace(keys=keys, values=values), limits.of(self._topic)
+        encoded, accepted = kept._replace(keys=keys, values=values), limits.of(self.topic)
         if not self._accepts_all(encoded, accepted, limits.now_ms()):
             encoded, kept = self._checked(encoded, kept)
             if not encoded.values:
                 return
-        limits.warn_of_retention(self._topic, encoded.times)
-        self._parts.outputs.send(self._topic, encoded, kept)
+        limits.warn_of_retention(self.topic, encoded.times)
+        self._parts.outputs.send(self.topic, encoded, kept)
 
     def _accepts_all(self, encoded: Rows, limits: Limits, now_ms: int) -> bool:
         return limits.accepts_all(encoded, now_ms)
 
     def _checked(self, encoded: Rows, rows: Rows) -> tuple[Rows, Rows]:
         """Return the rows that the topic accepts, encoded and plain. The others are errors of their records."""
-        limits, now_ms = self._parts.limits.of(self._topic), self._parts.limits.now_ms()
+        limits, now_ms = self._parts.limits.of(self.topic), self._parts.limits.now_ms()
 
         def check(place: int) -> tuple[Any, ...]:
             key, value, time_ms = encoded.keys[place], encoded.values[place], _whole_ms(encoded.times[place])
             if key is None and limits.is_compacted:
-                raise ValueError(f"the topic {self._topic} is compacted, so every record needs a key")
+                raise ValueError(f"the topic {self.topic} is compacted, so every record needs a key")
             headers = header_list(encoded.headers[place])
             stamp_ms, headers = self._stamped(time_ms, headers, limits, now_ms)
             limits.check_size(key, value, headers)
@@ -113,12 +114,46 @@ class SendStep(PlainStep):
 
 
 class PassageStep(SendStep):
-    """Sends all rows to another task of the application, and notes the event time that it must know."""
+    """Sends all rows to another task of the application, and notes the watermark that it must know."""
+
+    def __init__(
+        self, name: str, parts: TaskParts, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
+    ) -> None:
+        super().__init__(name, parts, topic, key, value)
+        self._is_ordered = topic in parts.ordered
+        if parts.time is not None:
+            parts.marks[topic] = NEVER
+
+    def feed(self, rows: Rows) -> None:
+        """See Step.feed."""
+        if self._is_ordered:
+            self._parts.sent.add(self.topic)
+            rows = rows._replace(headers=self._with_order(rows))
+        super().feed(rows)
+
+    def _with_order(self, rows: Rows) -> list[Headers]:
+        """Return the headers of the rows behind the one that orders them. See ``repartition``."""
+        batch, count = rows.batch, len(rows.values)
+        watermarks = own = [self.time_ms] * count
+        written = [self._parts.times.get(WRITTEN, NEVER)] * count
+        if isinstance(batch, TimedBatch):
+            own, written = ([column[index] for index in rows.indices] for column in (batch.own, batch.written))
+            if self.is_direct:
+                watermarks = [batch.watermarks[index] for index in rows.indices]
+        channel, pack = self._parts.channel.encode(), ORDER_TIMES.pack
+        return [
+            ((ORDER, pack(watermark, its_own, when) + channel), *(some if type(some) is tuple else _listed(some)))
+            for watermark, its_own, when, some in zip(watermarks, own, written, rows.headers, strict=True)
+        ]
+
+    @property
+    def follows_watermark(self) -> bool:
+        """See Step.follows_watermark. A direct step finds the watermarks in the batch."""
+        return self._is_ordered and not self.is_direct
 
     def pass_time(self, time_ms: int) -> None:
         """See Step.pass_time."""
-        if time_ms != NEVER:
-            self._parts.marks[self._topic] = time_ms
+        self._parts.marks[self.topic] = time_ms
 
     def _accepts_all(self, encoded: Rows, limits: Limits, now_ms: int) -> bool:
         return not limits.is_log_append_time and limits.accepts_all(encoded, now_ms)
@@ -130,6 +165,14 @@ class PassageStep(SendStep):
 
     def _note_restamped(self, time_ms: int, record: Origin) -> None:
         """Count nothing: the next task restores the event time."""
+
+
+def _listed(headers: Any) -> Any:
+    """Return the headers that a function has given to a record as pairs. Wrong ones fail when the record is checked."""
+    try:
+        return header_list(headers)
+    except (TypeError, ValueError):
+        return (headers,)
 
 
 def _whole_ms(given: object) -> int:

@@ -1,5 +1,7 @@
 """The first step of a stream: reads bytes as keys and values, and follows event time."""
 
+import logging
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -7,11 +9,16 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.records import why_no_timestamp
 
-from ..event_time import IDLE, PassageTime, TopicTime
-from ..rows import Headers, Rows
+from ..event_time import NEVER, PartitionTime
+from ..rows import Batch, Rows, TimedBatch
 from .operations import KEY_BY, MAP, TIME, Function, Operation
 from .plain import PlainStep
-from .step import TaskParts
+from .step import Step, TaskParts
+
+log = logging.getLogger("ottla.streams")
+
+WRITTEN = "written"
+"""The key in a task's times for when its newest input record was written."""
 
 
 class Input(NamedTuple):
@@ -29,12 +36,18 @@ class Input(NamedTuple):
 
 
 class SourceStep(PlainStep):
-    """Decodes the records of one partition of a topic."""
+    """Decodes the records of one partition of a topic, and passes them on with their watermarks.
+
+    The next steps get the same as if the watermark advanced before each record. Rows stay together where none of the
+    ``timed`` steps, which follow the watermark, can have something due between them.
+    """
 
     is_stateless = True
 
-    def __init__(self, name: str, parts: TaskParts, given: Input) -> None:
+    def __init__(self, name: str, parts: TaskParts, given: Input, *, is_passage: bool = False) -> None:
         super().__init__(name, parts, MAP, bytes)
+        self.given = given
+        self.timed: Sequence[Step] = ()
         self._decoders: list[tuple[Function, Operation, int]] = []
         if given.key is not None:
             self._decoders.append((given.key.decode, KEY_BY, 0))
@@ -42,14 +55,9 @@ class SourceStep(PlainStep):
             self._decoders.append((given.value.decode, MAP, 1))
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
-        self._is_idle = False
-        self._time: TopicTime | PassageTime | None = None
-        if parts.follows_time:
-            tasks = parts.tasks_before.get(given.topic)
-            if tasks is None:
-                self._time = TopicTime(given.disorder_ms, parts.now_ms())
-            else:
-                self._time = PassageTime(given.topic, tasks, parts.times)
+        self._time: PartitionTime | None = None
+        if parts.time is not None and not is_passage:
+            self._time = PartitionTime(name, given.topic, given.disorder_ms, parts.time, parts.times, parts.now_ms())
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -59,36 +67,59 @@ class SourceStep(PlainStep):
             self._function = function if operation is TIME else unless_none(function, given)
             results, kept = self._results(given, rows)
             rows = operation.combine(results, kept)
-        self.pass_on(rows)
-        if isinstance(self._time, TopicTime) and rows.values:
-            self._is_idle = False
-            self._time.seen(rows.times, self._parts.now_ms())
+        if self._time is not None and rows.values:
+            rows = rows._replace(batch=self._with_watermarks(self._time, rows))
+        if isinstance(rows.batch, TimedBatch) and rows.values:
+            self._pass_on_timed(rows, rows.batch)
+        else:
+            self.pass_on(rows)
+
+    def _with_watermarks(self, time: PartitionTime, rows: Rows) -> TimedBatch:
+        batch, times = rows.batch, rows.times
+        if len(times) < len(batch.offsets):  # some records have failed
+            by_index = dict(zip(rows.indices, times, strict=True))
+            times = [by_index.get(index, NEVER) for index in range(len(batch.offsets))]
+        watermarks, ahead = time.seen(times, self._parts.now_ms())
+        if ahead and self._counts.may_log("ahead"):
+            log.warning(
+                "%s: the record at offset %d of partition %d has the time %d, which is more than an hour ahead of the "
+                "clock, %d. Such records are handled, but do not move event time.",
+                *(self.name, batch.offsets[times.index(max(times))], batch.partition, max(times), self._parts.now_ms()),
+            )
+        return TimedBatch.of(batch, watermarks, watermarks, batch.times)
+
+    def _pass_on_timed(self, rows: Rows, batch: TimedBatch) -> None:
+        count, begin, times = len(rows.values), 0, self._parts.times
+        watermarks = batch.watermarks if count == len(batch.offsets) else [batch.watermarks[at] for at in rows.indices]
+        while begin < count and self._parts.failures.stopped is None:
+            time_ms, end = watermarks[begin], count
+            for step in self.timed:
+                end = bisect_left(watermarks, step.next_due_ms(time_ms) if step.is_direct else time_ms + 1, begin, end)
+            if self.timed:
+                times[WRITTEN] = max(times.get(WRITTEN, NEVER), batch.written[rows.indices[begin]])
+            self.advance(self, time_ms)
+            self.pass_on(rows if end - begin == count else rows.part(begin, end))
+            begin = end
+        self.advance(self, watermarks[-1])
+
+    def event_times(self, batch: Batch) -> Sequence[int]:
+        """Return the event times of records that are not fed yet. ``feed`` reports those that have none."""
+        codec, time = self.given.value, self.given.time
+        assert time is not None
+
+        def time_of(data: bytes | None) -> int:
+            try:
+                return milliseconds(time(data if codec is None or data is None else codec.decode(data)))
+            except Exception:
+                return NEVER
+
+        return list(map(time_of, batch.values))
+
+    def seen_at_end(self, now_ms: int) -> None:
+        """Note that all records of the partition are handled, so that the watermark moves on if it is idle."""
+        if self._time is not None:
+            self._time.seen_at_end(now_ms)
             self.advance(self, self._time.time_ms)
-
-    def read_marks(self, marks: Sequence[Headers]) -> None:
-        """Note how far event time has come in the tasks before this topic."""
-        assert isinstance(self._time, PassageTime)
-        for headers in marks:
-            self._time.read(headers)
-        self.advance(self, self._time.time_ms)
-
-    @property
-    def due_ms(self) -> int | None:
-        """See Step.due_ms."""
-        if isinstance(self._time, TopicTime) and not self._is_idle:
-            return self._time.active_ms + self._parts.idle_ms
-        return None
-
-    def notice_idle(self, *, is_at_end: bool) -> None:
-        """Notice if the input is idle. The engine calls this before ``tick``."""
-        if isinstance(self._time, PassageTime):
-            if self._time.time_ms == IDLE:
-                self.advance(self, IDLE)
-        elif self._time is not None and is_at_end:
-            silent_ms = self._parts.now_ms() - self._time.active_ms
-            if silent_ms >= self._parts.idle_ms:
-                self._is_idle = True
-                self.advance(self, IDLE)
 
 
 def unless_none(function: Function, column: Sequence[Any]) -> Function:

@@ -1,12 +1,12 @@
 """The base of all steps, and what a step shares with the others of its task."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from ..errors import OnError, SharedValueChanged
-from ..event_time import IDLE, NEVER
+from ..event_time import NEVER, TimeContext
 from ..outputs import Outputs
 from ..rows import Origin, Rows
 from ..values import copied_all
@@ -27,10 +27,10 @@ class TaskParts:
     ``moved`` is called when records that waited in a step have left it. ``is_test`` is set in tests, which look for
     more mistakes. ``whole`` has the tables of which each worker has all partitions.
 
-    The others are for event time, if steps follow it. ``now_ms`` returns the wall clock, which steps behind idle inputs
-    follow at a distance of ``idle_ms``. ``times`` has what must survive the worker. ``marks`` has the event times that
-    the next tasks must know, by the topic that leads there, and ``tasks_before`` the number of tasks that write to such
-    topics.
+    The others are for event time. ``time`` is set if steps follow it, and ``now_ms`` returns the wall clock. ``times``
+    has what must survive the worker. ``marks`` has the watermarks that the next tasks must know, by the topic that
+    leads there, and ``sent`` those of these topics that have got records since the last commit. ``channel`` is the
+    task's name in them, and ``ordered`` has those in which the order of records matters.
     """
 
     outputs: Outputs
@@ -41,12 +41,14 @@ class TaskParts:
     stores: "dict[str, Store[Any, Any]]" = field(default_factory=dict)
     limits: TopicLimits = field(default_factory=TopicLimits)
     is_test: bool = False
-    follows_time: bool = False
+    time: TimeContext | None = None
     now_ms: Callable[[], int] = lambda: 0
-    idle_ms: int = 0
     times: dict[str, int] = field(default_factory=dict)
     marks: dict[str, int] = field(default_factory=dict)
-    tasks_before: Mapping[str, int] = field(default_factory=dict)
+    sent: set[str] = field(default_factory=set)
+    channel: str = ""
+    ordered: Container[str] = ()
+    requested: list[str] = field(default_factory=list)  # the name of the store at each call of ``store``
     whole: "Mapping[str, WholeTable]" = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
@@ -56,6 +58,7 @@ class TaskParts:
         from ..state.expiry import Expiry
         from ..state.store import Store
 
+        self.requested.append(spec.name)
         store = self.stores.setdefault(spec.name, Store(spec))
         if store.journal is not self.journal:
             store.journal = self.journal
@@ -72,9 +75,12 @@ class TaskParts:
 class Step(ABC):
     """One step of a task. It gets rows, and passes on what it makes of them to ``outputs``.
 
-    ``time_ms`` is the event time that the step has reached, or NEVER. ``ways`` is the number of steps before it.
+    ``time_ms`` is the watermark that the step has reached, or NEVER. ``ways`` is the number of steps before it, and
+    ``stores`` has the names of the stores that it uses. ``is_direct`` is set if its watermark is that of its source.
     """
 
+    store_access: Literal["write", "read", "change"] = "write"
+    """With "change" a step gets the changes of its stores as rows, so it does not matter how far ahead these are."""
     changes_values = True
     """Whether the step, or one behind it, may change its keys and values in place."""
     is_undoable = False
@@ -86,10 +92,13 @@ class Step(ABC):
         self.name = name
         self.outputs: tuple[Step, ...] = ()
         self.ways = 1
+        self.stores: frozenset[str] = frozenset()
+        self.is_direct = False
         self.time_ms = NEVER
         self._parts = parts
         self._counts = parts.counts_of(name)
         self._reached: dict[Step, int] = {}
+        self._received_ms = NEVER
 
     @abstractmethod
     def feed(self, rows: Rows) -> None:
@@ -130,19 +139,42 @@ class Step(ABC):
     # --- event time --------------------------------------------------------------------------------------------------
 
     def advance(self, source: "Step", time_ms: int) -> None:
-        """Note the event time that a step before this one has reached. The slowest of them counts."""
-        self._reached[source] = time_ms
-        if len(self._reached) < self.ways:
+        """Note the watermark that a step before this one has reached. The slowest of them counts.
+
+        The watermark stops at each due time on its way, so the next steps get the same rows at the same watermarks
+        however far it jumps.
+        """
+        if self.ways > 1:
+            self._reached[source] = time_ms
+            time_ms = min(self._reached.values()) if len(self._reached) == self.ways else NEVER
+        if time_ms <= self._received_ms:
             return
-        slowest = min(self._reached.values())
-        time_ms = self._parts.now_ms() - self._parts.idle_ms if slowest == IDLE else slowest
+        self._received_ms = time_ms
+        while (due_ms := self.due_time_ms) is not None and self.time_ms < due_ms <= time_ms:
+            self.pass_time(due_ms - 1)
+            self.time_ms = due_ms
+            self.on_time()
         if time_ms > self.time_ms:
             self.time_ms = time_ms
             self.on_time()
-        self.pass_time(slowest)
+        self.pass_time(time_ms)
 
     def on_time(self) -> None:  # noqa: B027 - most steps do not depend on time
         """Do what is due at ``time_ms``, for example pass on the results of windows that have ended."""
+
+    @property
+    def due_time_ms(self) -> int | None:
+        """The watermark at which ``on_time`` will next pass on rows, or None."""
+        return None
+
+    @property
+    def follows_watermark(self) -> bool:
+        """Whether it matters at which watermark the step gets a row."""
+        return type(self).on_time is not Step.on_time
+
+    def next_due_ms(self, time_ms: int) -> int:
+        """Return the first watermark after this one at which something may be due, whichever rows come before."""
+        return time_ms + 1
 
     def tick(self) -> None:  # noqa: B027 - most steps do not depend on the wall clock
         """Do what is due by the wall clock. The engine calls this now and then, at the latest at ``due_ms``."""
@@ -153,7 +185,7 @@ class Step(ABC):
         return None
 
     def pass_time(self, time_ms: int) -> None:
-        """Tell the next steps that all rows before this event time were passed on. IDLE means that none will come."""
+        """Tell the next steps that all rows before this event time were passed on."""
         for step in self.outputs:
             step.advance(self, time_ms)
 

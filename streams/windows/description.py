@@ -180,7 +180,8 @@ class Windowed(Generic[K, V]):
         shown = ShownWindows(key, kind, fold)
         spec = stream._graph.add_store(name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown)
         stream._graph.follows_time = True
-        placed = stream._placed((spec,), without_values=without_values and not isinstance(kind, Until))
+        without_values, commutes = without_values and not isinstance(kind, Until), isinstance(kind, Fixed | Calendar)
+        placed = stream._placed((spec,), without_values=without_values, commutes=commutes and fold.counts)
         return Results(
             placed, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make or step
         )

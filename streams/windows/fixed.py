@@ -76,6 +76,12 @@ class FixedWindows(_KnownEnds):
     def _end_of(self, time_ms: int) -> int:
         return self._kind.end_of(time_ms)
 
+    def next_due_ms(self, time_ms: int) -> int:
+        """See Step.next_due_ms."""
+        if time_ms < self._grace_ms:
+            return time_ms + 1
+        return min(map(self._end_of, self._kind.starts_of(time_ms - self._grace_ms))) + self._grace_ms
+
     def _add_all(self, rows: Rows) -> bool:
         kind, store = self._kind, self._store
         if not self._fold.counts or not isinstance(kind, Fixed) or kind.every_ms != kind.size_ms or None in rows.keys:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..event_time import IDLE, NEVER
+from ..event_time import NEVER
 from ..rows import Headers, Rows, Window, made_rows
 from ..steps.step import Step, TaskParts
 
@@ -127,9 +127,8 @@ class PeriodicChanges(Port):
         self._received_ms = time_ms
         if self._oldest_ms is not None:
             time_ms = min(time_ms, self._oldest_ms)
-        if time_ms != IDLE:
-            time_ms = self._passed_ms = max(self._passed_ms, time_ms)
-        super().pass_time(time_ms)
+        self._passed_ms = max(self._passed_ms, time_ms)
+        super().pass_time(self._passed_ms)
 
 
 class Ports(NamedTuple):

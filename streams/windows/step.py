@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 
 from ..errors import MissingKey, OnError, StoreUnreadable
-from ..event_time import IDLE
 from ..rows import Rows, made_rows
 from ..state.folds import Fold
 from ..state.store import Store, StoreSpec
@@ -207,11 +206,10 @@ class WindowStep(PlainStep):
         self._kept[until_ms + -until_ms % max(1, self._keep_ms // KEPT_GROUPS)].append(window)
 
     @property
-    def due_ms(self) -> int | None:
-        """See Step.due_ms."""
+    def due_time_ms(self) -> int | None:
+        """See Step.due_time_ms."""
         end_ms = self._next_end_ms
-        found = [*self._kept, *([] if end_ms is None else [end_ms + self._grace_ms])]
-        return min(found) + self._parts.idle_ms if found else None
+        return None if end_ms is None else end_ms + self._grace_ms
 
     @property
     def _next_end_ms(self) -> int | None:
@@ -220,4 +218,4 @@ class WindowStep(PlainStep):
 
     def pass_time(self, time_ms: int) -> None:
         """See Step.pass_time. Results of windows may be as old as the grace allows."""
-        super().pass_time(time_ms if time_ms == IDLE else max(-1, time_ms - self._grace_ms))
+        super().pass_time(max(-1, time_ms - self._grace_ms))

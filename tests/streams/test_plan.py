@@ -104,7 +104,7 @@ async def test_state_behind_a_repartition_topic_survives_a_grown_input(
             await op.admin.grow_topic("grown-in", 3)
             await op.send("grown-in", "a", partition=2)
             assert await op.until("grown-out", 2) == [1, 2]
-            assert worker.engine._tasks_before == {"grown-counts-repartition": 3}
+            assert worker.engine._senders("grown-counts-repartition") == {"grown-in": 3}
         await op.admin.grow_topic("grown-in", 5)
         await op.send("grown-in", "a", partition=4)
         async with op.running(app):
@@ -254,7 +254,7 @@ async def test_the_stores_of_all_kinds_of_steps_pass_the_checks(servers: LocalCl
             await op.until("pairs", 1)
         stores = {row.name: row for row in await plan(op.client, app) if row.what == "store"}
     assert {row.change for row in stores.values()} == {STAYS}
-    assert [name for name, row in stores.items() if row.advice.endswith(": 0.")] == ["seen"]
+    assert {name for name, row in stores.items() if row.advice.endswith(": 0.")} == {"seen", "pairs-right-pending"}
 
 
 @limited

@@ -200,15 +200,14 @@ def test_a_key_that_is_written_again_as_its_time_to_live_ends_stays(seed: int) -
         del cache[record.key]
 
     app.stream("in", key=str, value=int).process(put, cache, on_time=expire).to("out")
-    chance, alive, before_ms = random.Random(seed), dict[str, int](), 0
+    chance, alive = random.Random(seed), dict[str, int]()
     with app.test(seed=seed) as world:
         for _ in range(60):
             key, time_ms = chance.choice("abc"), world.now_ms
             world.send("in", 1, key=key)
             [(_, found)] = world.read("out")
-            # A timer fires when a record has moved event time so far, which is after that record was handled.
-            alive = {each: since for each, since in alive.items() if since + 10_000 > before_ms}
-            alive[key] = before_ms = time_ms
+            alive = {each: since for each, since in alive.items() if since + 10_000 > time_ms}
+            alive[key] = time_ms
             assert found == sorted(alive)
             if chance.random() < 0.1:
                 world.crash()

@@ -1,0 +1,247 @@
+"""Merges the inputs of a task in the order of event time, so that history is handled as it would have been live.
+
+An input is a partition of one of the task's topics, or a channel of a repartition topic. The next record is the
+earliest among the first ones of all inputs; ties go to tables, and then by the names of topics and channels. The order
+within an input always stays. An input without a record here may still have an earlier one, so the others wait for it:
+
+* for a partition, until it is read to its end;
+* for a channel, until its watermark has passed them, or its task has reported the end of its input since they were
+  read.
+
+So the order depends only on the records, unless one is written after later ones of other inputs have been handled.
+
+A table topic has no times but its timestamps, which say when its records were written. So it is compared with the time
+at which a stream's record was written, and not with its event time. History thus finds a table that was loaded before
+it.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate, islice
+from typing import NamedTuple
+
+from ..event_time import InputProgress
+from ..rows import Batch, TimedBatch
+from ..task import Task
+from .channels import KEY, OFFSET, RANK, WATERMARK, WRITTEN, Channels, Row, by_key
+from .inbox import Inbox, Unread
+
+Position = tuple[int, int, int]
+"""A place in the order: a time, the rank of a topic, and that of a channel."""
+LAST: Position = 1 << 63, 0, 0
+
+
+class _Head(NamedTuple):
+    """The first record of an input. ``number`` and ``last_offset`` are those of its batch in the inbox."""
+
+    position: Position
+    written_ms: int
+    topic: str
+    number: int
+    last_offset: int
+
+
+class _Turn(NamedTuple):
+    """The records to handle next: those of a topic before ``bound`` that were written before ``written_ms``."""
+
+    topic: str
+    bound: Position = LAST
+    written_ms: int = LAST[0]
+    reads: bool = False  # the repartition topic is only divided into its channels
+
+
+class Merge:
+    """Feeds a task from its inbox. ``channels`` has the repartition topics among its topics.
+
+    ``may_have_more`` tells whether a topic has records that are not in the inbox. Nothing waits for channels that
+    depend on this task's own results.
+    """
+
+    def __init__(
+        self,
+        task: Task,
+        number: int,
+        inbox: Inbox,
+        channels: Mapping[str, Channels],
+        may_have_more: Callable[[str], bool],
+        progress: InputProgress,
+    ) -> None:
+        self._task = task
+        self._number = number
+        self._inbox = inbox
+        self._channels = channels
+        self._may_have_more = may_have_more
+        self._progress = progress
+        self._ranks = {topic: rank for rank, topic in enumerate(inbox.queues)}
+        self._plain = [topic for topic in inbox.queues if topic not in channels]
+        self._is_single = len(self._ranks) == 1 and not self._ranks.keys() & task.graph.ordered
+        self._cyclic = task.graph.cyclic.intersection(channels)
+        self._tables = {topic for topic in self._plain if topic in task.graph.tables and not task.has_own_times(topic)}
+        self._last_topic = ""
+
+    # --- for the engine ----------------------------------------------------------------------------------------------
+
+    @property
+    def has_next(self) -> bool:
+        """Whether ``handle`` would do something."""
+        return isinstance(self._next(), _Turn)
+
+    @property
+    def waits_for_marks(self) -> bool:
+        """Whether records wait for a task before a repartition topic."""
+        return bool(self._channels) and isinstance(self._next(), str)
+
+    @property
+    def is_at_end(self) -> bool:
+        """Whether the task has handled all input that there is, as far as it can know."""
+        for topic, queue in self._inbox.queues.items():
+            if topic not in self._cyclic and (queue or self._may_have_more(topic)):
+                return False
+        waited_for = (channels for topic, channels in self._channels.items() if topic not in self._cyclic)
+        return all(each.is_at_end and not each.chunks for channels in waited_for for each in channels.active)
+
+    def handle(self, records_max: int) -> int:
+        """Feed the task up to so many records. Returns how many it has read or got."""
+        task, count = self._task, 0
+        while count < records_max and task.failures.stopped is None and isinstance(turn := self._next(), _Turn):
+            if not turn.reads:
+                if turn.topic != self._last_topic and task.is_busy:
+                    break  # the records would overtake those that are in an asynchronous step
+                self._last_topic = turn.topic
+            count += self._take_turn(turn, records_max - count)
+            if task.is_full:
+                break
+        return count
+
+    def save(self) -> None:
+        """Put the records that wait into their stores, before a commit."""
+        for channels in self._channels.values():
+            channels.save()
+
+    # --- whose turn it is --------------------------------------------------------------------------------------------
+
+    def _next(self) -> _Turn | str | None:
+        """Return the next turn, or else the repartition topic whose marks the records here wait for."""
+        queues = self._inbox.queues
+        if self._is_single:
+            return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
+        for topic, channels in self._channels.items():
+            if not queues[topic] and not self._may_have_more(topic):
+                channels.seen_at_end(self._inbox.number)
+        if any(not queues[topic] and self._may_have_more(topic) for topic in self._plain):
+            return None
+        heads = self._heads()
+        limit, awaited = self._limit(heads)
+        turn = self._turn_among(heads, limit)
+        if turn is not None:
+            return turn
+        wanted = [awaited] if heads else self._channels
+        return next((_Turn(topic, reads=True) for topic in wanted if queues[topic]), awaited if heads else None)
+
+    def _heads(self) -> list[_Head]:
+        """Return the first records of all inputs, in order."""
+        heads = []
+        for topic in self._plain:
+            if queue := self._inbox.queues[topic]:
+                first = self._with_keys(queue[0])
+                position = first.keys[first.at], self._ranks[topic], 0
+                heads.append(_Head(position, first.written[first.at], topic, first.number, 0))
+        for topic, channels in self._channels.items():
+            for channel in channels.all:
+                if channel.chunks:
+                    row, chunk = channel.head, channel.chunks[0]
+                    position = row[KEY], self._ranks[topic], channel.rank
+                    heads.append(_Head(position, row[WRITTEN], topic, chunk.number, chunk.rows[-1][OFFSET]))
+        return sorted(heads)
+
+    def _with_keys(self, unread: Unread) -> Unread:
+        if not unread.keys:
+            stamps, times = unread.batch.times, self._task.event_times(unread.batch)
+            unread.keys = list(accumulate(times, max))
+            unread.written = unread.keys if times is stamps else list(accumulate(map(max, times, stamps), max))
+        return unread
+
+    def _limit(self, heads: Sequence[_Head]) -> tuple[Position, str]:
+        """Return the first position at which a channel without records may still send one, and its topic."""
+        found = LAST, ""
+        for topic, channels in self._channels.items():
+            if topic in self._cyclic:
+                if self._inbox.queues[topic] and not any(head.topic == topic for head in heads):
+                    return (-LAST[0], 0, 0), topic  # what it has is read first
+                continue
+            offset = max((head.last_offset for head in heads if head.topic == topic), default=-1)
+            number = max((head.number for head in heads if head.topic != topic), default=-1)
+            for channel in channels.active:
+                if not channel.chunks and (channel.confirmed[0] < offset or channel.confirmed[1] < number):
+                    found = min(found, ((channel.time_ms, self._ranks[topic], channel.rank), topic))
+        return found
+
+    def _turn_among(self, heads: Sequence[_Head], limit: Position) -> _Turn | None:
+        tables = [head for head in heads if head.topic in self._tables]
+        streams = [head for head in heads if head.topic not in self._tables]
+        first = streams[0] if streams and streams[0].position < limit else None
+        if tables:
+            until_ms = limit[0] if first is None else first.written_ms
+            if tables[0].position[0] <= until_ms:
+                return _Turn(tables[0].topic, min([(until_ms + 1, -1, 0), *(head.position for head in tables[1:])]))
+        if first is None:
+            return None
+        bound = min([limit, *(head.position for head in streams if head.topic != first.topic)])
+        return _Turn(first.topic, bound, tables[0].position[0] if tables else LAST[0])
+
+    # --- a turn ------------------------------------------------------------------------------------------------------
+
+    def _take_turn(self, turn: _Turn, records_max: int) -> int:
+        topic, inbox, channels = turn.topic, self._inbox, self._channels.get(turn.topic)
+        if channels is None:
+            batch = inbox.take(topic, records_max if self._is_single else min(records_max, self._plain_count(turn)))
+            self._task.feed(batch)
+            return len(batch.offsets)
+        if turn.reads:
+            number = inbox.queues[topic][0].number
+            batch = inbox.take(topic, LAST[0])
+            if channels.add(batch, number):
+                self._progress.request_marks()  # tasks of other workers may wait for ours
+        elif self._is_single:
+            batch = inbox.take(topic, records_max)
+            self._task.feed(channels.without_marks(batch))
+        else:
+            batch = self._merged(channels, turn, records_max)
+            self._task.feed(batch)
+        self._task.advance(topic, channels.watermark_ms)
+        return len(batch.offsets)
+
+    def _plain_count(self, turn: _Turn) -> int:
+        """Return how many records of a partition's first batch have their turn."""
+        first = self._inbox.queues[turn.topic][0]
+        search = bisect_right if (self._ranks[turn.topic], 0) < turn.bound[1:] else bisect_left
+        end = search(first.keys, turn.bound[0], first.at)
+        return bisect_left(first.written, turn.written_ms, first.at, end) - first.at
+
+    def _merged(self, channels: Channels, turn: _Turn, records_max: int) -> Batch:
+        """Remove and return the records of a repartition topic that have their turn, in order."""
+        rank = self._ranks[turn.topic]
+        waiting = [channel for channel in channels.all if channel.chunks]
+        # The next chunk of a channel is not compared, so no record may pass the end of its first one.
+        bound = min([turn.bound, *((each.chunks[0].rows[-1][KEY], rank, each.rank + 1) for each in waiting)])
+        if turn.written_ms != LAST[0]:
+            records_max = min(records_max, 100)  # a table's turn may come soon
+        rows: list[Row] = []
+        for channel in waiting:
+            chunk = channel.chunks[0]
+            search = bisect_right if (rank, channel.rank) < bound[1:] else bisect_left
+            end = search(chunk.rows, bound[0], chunk.at, min(len(chunk.rows), chunk.at + records_max), key=by_key)
+            rows += chunk.rows[chunk.at : end]
+        rows.sort(key=by_key)  # stable, so ties stay in the order of ranks and offsets
+        written = (index for index, row in enumerate(islice(rows, records_max)) if row[WRITTEN] >= turn.written_ms)
+        del rows[next(written, records_max) if turn.written_ms != LAST[0] else records_max :]
+        columns = list(zip(*rows, strict=True))
+        counts = Counter(columns[RANK])
+        for channel in waiting:
+            if counts[channel.rank]:
+                channels.remove(channel, counts[channel.rank])
+        # The watermark at a record is the smallest among those of the records from there on, here and in the channels.
+        watermarks = list(accumulate(reversed(columns[WATERMARK]), min, initial=channels.watermark_ms))[:0:-1]
+        batch = Batch._make((turn.topic, self._number, *columns[OFFSET:WATERMARK]))
+        return TimedBatch.of(batch, watermarks, *columns[WATERMARK + 1 :])
