@@ -21,4 +21,5 @@ async def check_permission(cluster: Cluster, operation: Operation, resource: Res
 
 def is_unknown_request(error: OttlaError) -> bool:
     """Return whether a node has refused a request because its release does not know the message."""
-    return error.code == ErrorCode.INVALID_REQUEST.stable_code and "is not a valid message" in str(error)
+    is_unknown = any(text in str(error) for text in ("is not a valid message", "is not a message"))  # levels 2 and 1
+    return is_unknown and error.code == ErrorCode.INVALID_REQUEST.stable_code
