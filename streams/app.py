@@ -126,6 +126,11 @@ class App(Queries):
         return f"dlq.streams-{self.name}"
 
     @property
+    def old_records(self) -> TopicLimits:
+        """The released name of ``limits``."""
+        return self.limits
+
+    @property
     def written_topics(self) -> list[str]:
         """All topics that the workers write records to."""
         return [*self.graph.outputs, *self.graph.passages, *self.graph.changelogs, self.dead_letters]

@@ -10,6 +10,8 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import chain
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound, TransactionAborted
@@ -96,7 +98,7 @@ class Limits(NamedTuple):
         try:
             if type(sum(times)) is not int or min(times) < max(first_ms, TEN_DIGITS.stop) or max(times) > last_ms:
                 return False
-            size = _largest(keys) + _largest(values) + (max(map(_headers_bytes, headers)) if any(headers) else 0)
+            size = _largest(keys) + _largest(values) + (_headers_bound(headers) if any(headers) else 0)
         except (TypeError, ValueError):
             return False
         is_small = smallest_batch_bytes(size + 2 * SCHEMA_ID_BYTES) <= self.max_message_bytes
@@ -108,6 +110,13 @@ def _largest(column: Sequence[Any]) -> int:
     if not kinds <= {bytes, Unframed, type(None)}:
         raise TypeError("not bytes")
     return max(map(len, filter(None, column) if type(None) in kinds else column), default=0)
+
+
+def _headers_bound(column: Sequence[Headers]) -> int:
+    """Return a size that the headers of no record exceed. Raises TypeError or ValueError if one is invalid."""
+    every = list(chain.from_iterable(column))
+    name_bytes = max(header_size(name, None) for name in dict(every))
+    return max(map(len, column)) * (name_bytes + _largest(list(map(itemgetter(1), every))))
 
 
 def _headers_bytes(headers: Headers) -> int:
