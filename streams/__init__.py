@@ -5,7 +5,7 @@ An application describes what happens to records; any number of workers run it. 
 
 from .aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum, Top
 from .app import App
-from .errors import Retry, StepFailed
+from .errors import Retry, StateRefused, StateTooLarge, StepFailed, StoreUnreadable
 from .joins.table import Table
 from .rows import Record, Window
 from .state.store import Store
@@ -24,8 +24,11 @@ __all__ = [
     "Min",
     "Record",
     "Retry",
+    "StateRefused",
+    "StateTooLarge",
     "StepFailed",
     "Store",
+    "StoreUnreadable",
     "Stream",
     "Sum",
     "Table",

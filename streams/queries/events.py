@@ -10,6 +10,7 @@ from aiohttp import web
 from ottla.client import Client, OttlaError
 from ottla.client.cluster.streamed_responses import write_while_read
 
+from ..errors import StoreUnreadable
 from ..state.committed import Change
 from ..state.store import StoreSpec
 from .questions import Part, Span
@@ -63,7 +64,11 @@ class _Reader:
             return b": still here\n\n"
         self._news.clear()
         changes, self._changed = self._changed, {}
-        return b"".join(b"data: " + to_json(_document(spec, *change)) + b"\n\n" for change in changes.items())
+        try:
+            return b"".join(b"data: " + to_json(_document(spec, *change)) + b"\n\n" for change in changes.items())
+        except StoreUnreadable as error:
+            self.end(error)
+            return b": the store is unreadable\n\n"
 
     def last_block(self) -> bytes:
         """Return the event that says why the stream ends."""
