@@ -15,6 +15,7 @@ from ottla.client.serializers import codec_for
 
 from .durations import duration_ms
 from .joins.everywhere import WholeSpec
+from .joins.views import VERSIONS
 from .names import check_name
 from .state.expiry import WRITE_TIMES, ExpiryStep
 from .state.grouped import Grouped
@@ -176,6 +177,10 @@ class Graph:
         for group in groups:
             inputs = {topic for unit in group for topic in units[unit] if topic not in self.passages}
             found.update({topic: found.get(topic, frozenset()) | inputs for topic in inputs})
+        for spec in self.stores.values():  # a table keeps its versions until the watermarks of its readers pass them
+            if spec.meaning == VERSIONS:
+                for topic in set(units[self.unit_of(self.changelogs[spec.changelog])]) - set(self.passages):
+                    found.setdefault(topic, frozenset({topic}))
         return found
 
     # --- units -------------------------------------------------------------------------------------------------------

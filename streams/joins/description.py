@@ -15,7 +15,8 @@ from ..windows.codecs import after_numbers
 from ..windows.kinds import Calendar, Fixed, Kind
 from .steps import LookUpStep
 from .streams import JoinSpec, StreamJoinStep, StreamSide, waiting_codec
-from .table import VERSIONS, Table, check_partner
+from .table import Table, check_partner
+from .views import VERSIONS
 
 if TYPE_CHECKING:
     from ..stream import Stream

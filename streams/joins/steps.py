@@ -170,7 +170,7 @@ class LookUpStep(PlainStep):
         keeps_all: bool,
         on_error: OnError | None,
     ) -> None:
-        table = view(parts)
+        table, self._has_history = view(parts), bool(versioned)
         for spec in versioned:
             horizon_of(parts, spec).delays.append((self, 0))
 
@@ -187,6 +187,11 @@ class LookUpStep(PlainStep):
             return [] if other is None and not keeps_all else [function(value, other)]
 
         super().__init__(name, parts, FLAT_MAP._replace(finish=None), combined, on_error)
+
+    @property
+    def follows_watermark(self) -> bool:
+        """See Step.follows_watermark. It decides whether a record is older than the history."""
+        return self._has_history
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""

@@ -19,7 +19,7 @@ from ..steps.step import Step, TaskParts
 from ..topic_codecs import for_stores
 from .everywhere import WholeSpec
 from .steps import ExpiringTableStep, ForeignKeyStep, Side, TableJoinStep, TableMapStep, TableStep, VersionedTableStep
-from .views import FRAMING, Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
+from .views import FRAMING, VERSIONS, Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
 
 if TYPE_CHECKING:
     from ..stream import Stream
@@ -30,8 +30,6 @@ V = TypeVar("V")
 L = TypeVar("L")
 U = TypeVar("U")
 W = TypeVar("W")
-VERSIONS = "versions"
-"""The meaning of a store with the history of a table."""
 
 
 class Table(Generic[K, V]):

@@ -13,6 +13,8 @@ from ..state.store import Store, StoreSpec
 from ..steps.step import Step, TaskParts
 from ..values import copied
 
+VERSIONS = "versions"
+"""The meaning of a store with the history of a table."""
 END_OF_TIME = 1 << 62
 """A time behind all records. A table has its newest values then."""
 
