@@ -125,6 +125,15 @@ class ExpiringTableStep(TableStep):
             self._store[key] = value
         return Change(before, value)
 
+    @property
+    def due_time_ms(self) -> int | None:
+        """See Step.due_time_ms."""
+        return self._expiry.due_time_ms
+
+    def next_due_ms(self, time_ms: int) -> int:
+        """See Step.next_due_ms."""
+        return self._expiry.next_due_ms(time_ms)
+
     def on_time(self) -> None:
         """See Step.on_time. The removals come before the watermark, unless a reader is behind."""
         self._expiry.expire(self._horizon.time_ms)

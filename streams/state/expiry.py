@@ -75,6 +75,11 @@ class Expiry:
         """No entry expires before this event time. None if there is no entry."""
         return self._heap[0][0] + self._ttl_ms if self._heap else None
 
+    def next_due_ms(self, time_ms: int) -> int:
+        """See Step.next_due_ms."""
+        due_ms, first_new_ms = self.due_time_ms, time_ms + self._ttl_ms
+        return max(time_ms + 1, first_new_ms if due_ms is None else min(due_ms, first_new_ms))
+
     def expire(self, watermark_ms: int) -> None:
         """Delete the entries that have expired at a watermark, in the order of their times and encoded keys."""
         if watermark_ms == NEVER:
@@ -113,15 +118,14 @@ class ExpiryStep(Step):
         super().__init__(name, parts)
         expiry = parts.store(spec).expiry
         assert expiry is not None
-        self._expiry, self._ttl_ms = expiry, spec.ttl_ms
+        self._expiry = expiry
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
 
     def next_due_ms(self, time_ms: int) -> int:
         """See Step.next_due_ms."""
-        due_ms, first_new_ms = self._expiry.due_time_ms, time_ms + self._ttl_ms
-        return max(time_ms + 1, first_new_ms if due_ms is None else min(due_ms, first_new_ms))
+        return self._expiry.next_due_ms(time_ms)
 
     def on_time(self) -> None:
         """See Step.on_time."""

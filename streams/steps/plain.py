@@ -111,8 +111,7 @@ class PlainStep(Step):
         try:
             if not self._try_all(handle, rows, held):
                 for place in range(len(rows.values)):
-                    row = Rows._make([*(column[place : place + 1] for column in rows[:5]), *rows[5:]])
-                    self._in_savepoint(handle, row, held, Undoing.AFTER_ON_ERROR)
+                    self._in_savepoint(handle, rows.part(place, place + 1), held, Undoing.AFTER_ON_ERROR)
                     if parts.failures.stopped is not None:
                         break
         finally:

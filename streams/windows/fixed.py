@@ -83,25 +83,31 @@ class FixedWindows(_KnownEnds):
         return min(map(self._end_of, self._kind.starts_of(time_ms - self._grace_ms))) + self._grace_ms
 
     def _add_all(self, rows: Rows) -> bool:
-        kind, store = self._kind, self._store
+        kind = self._kind
         if not self._fold.counts or not isinstance(kind, Fixed) or kind.every_ms != kind.size_ms or None in rows.keys:
             return False
         size_ms = kind.size_ms
         starts = [time_ms - time_ms % size_ms for time_ms in rows.times]
         if self._is_closed(min(starts)):
             return False
-        for window, count in Counter(zip(starts, rows.keys, strict=True)).items():
-            before = store.get(window, 0)
-            store[window] = before + count
-            if not before:
-                self._note(*window)
+        try:
+            begun = self._parts.journal.call(self._count_all, zip(starts, rows.keys, strict=True), starts[0])
+        except (TypeError, ValueError):  # a key is refused or too large; the slow path finds its record
+            return False
+        for window in begun:
+            self._note(*window)
         return True
+
+    def _count_all(self, windows: Iterable[WindowKey]) -> list[WindowKey]:
+        """Count a record for each of these windows, and return those that are new."""
+        fold, counts = self._store.fold, Counter(windows).items()
+        return [window for window, count in counts if fold(window, _plus, count) == count]
 
     def _add(self, time_ms: int, key: Any, value: Any) -> int:
         starts, store, add = self._starts_of(time_ms), self._store, self._fold.add
         if len(starts) == 1 and value is not None and key in self._open.get(starts[0], ()):  # the fast path
             window = starts[0], key
-            store[window] = add(store[window], value)
+            store.fold(window, add, value)
             if self._changes is not None:
                 self._changed(window, time_ms)
             return ADDED
@@ -124,6 +130,10 @@ class FixedWindows(_KnownEnds):
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         return [((start_ms, key), max(0, start_ms)) for start_ms, keys in self._open.items() for key in keys]
+
+
+def _plus(count: int | None, more: int) -> int:
+    return (count or 0) + more
 
 
 class DeadlineWindows(_KnownEnds):

@@ -48,6 +48,26 @@ def test_folds_begin_anew_whatever_the_watermark_batches_and_restarts(seed: int,
         assert [world.read(topic) for topic in "abcd"] == [expected] * 4
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_count_behind_key_by_and_a_table_expire_in_the_order_of_event_time(seed: int) -> None:
+    chance = random.Random(seed)
+    app = App("moved")
+    moved = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
+    moved.count("counts", ttl="3s").to("out")
+    moved.table("newest", ttl="3s").to("changes")
+    counts, changes, second = [0], [], 0
+    with app.test(partitions=3, seed=seed, workers=2, batch=chance.choice([3, 100])) as world:
+        for number in range(60):
+            pause = chance.randint(1, 3)
+            second += pause
+            counts.append(1 if pause == 3 else counts[-1] + 1)
+            changes += [None, number] if pause == 3 and number else [number]
+            world.send("in", number, key="k", timestamp_ms=START_MS + second * 1000, partition=number % 3)
+        world.advance("1m")
+        assert values(world) == counts[1:]
+        assert values(world, "changes")[: len(changes) - 6] == changes[:-6], "the watermark stays before the last ones"
+
+
 def test_entries_leave_store_and_changelog_once_the_watermark_has_passed() -> None:
     app = App("gone")
     app.stream("in", key=str, value=int).count("counts", ttl="10s")

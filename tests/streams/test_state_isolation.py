@@ -7,7 +7,20 @@ from typing import Any
 
 import pytest
 
-from ottla.streams import App, Collect, Distinct, Last, Record, StepFailed, Store, Sum, hopping, session, sliding
+from ottla.streams import (
+    App,
+    Collect,
+    Distinct,
+    Last,
+    Record,
+    StepFailed,
+    Store,
+    Sum,
+    hopping,
+    session,
+    sliding,
+    tumbling,
+)
 from ottla.streams.state.on_disk import Memory
 from ottla.streams.state.task_file import TaskFile
 from ottla.streams.testing import BEGAN_MS, World
@@ -49,8 +62,10 @@ def test_results_share_nothing_with_each_other_or_with_the_store(batch: int) -> 
     items.aggregate("baskets", Basket, Basket.add).map(lambda basket: emptied(basket.items)).to("out")
     figures = items.map(lambda item: [item]).agg("lists", all=Collect(), last=Last())
     figures.map(lambda row: emptied(row["last"]) + sum(map(emptied, row["all"]))).to("figures")
+    items.map(lambda item: [item]).agg("all", all=Collect()).map(lambda row: sum(map(emptied, row["all"]))).to("all")
     with app.test(batch=batch) as world:
         send(world, "in", *"abcd")
+        assert values(world, "all") == [1, 2, 3, 4]
         assert values(world) == [1, 2, 3, 4]
         assert values(world, "figures") == [2, 3, 4, 5]
 
@@ -213,6 +228,21 @@ def test_a_record_that_fails_in_a_later_step_is_undone(batch: int) -> None:
 
 
 @BATCHES
+def test_a_window_behind_an_undone_step_does_not_get_its_result(batch: int) -> None:
+    app = App("sums", on_error="skip")
+    sums = app.stream("in", key=str, value=int).reduce("sums", int.__add__, value=int)
+    sums.window(tumbling("1m")).agg("minutes", all=Collect()).changes().to("changes")
+    sums.map(lambda total: 1 // (total - 15))
+    with app.test(batch=batch) as world:
+        send(world, "in", 10, 5, 1)
+        assert values(world, "changes") == [{"all": [10]}, {"all": [10, 11]}]
+        send(world, "in", 4, key="a")
+        send(world, "in", 15, key="b")
+        world.advance("5m")  # no window of b is open
+        assert values(world, "changes") == []
+
+
+@BATCHES
 def test_a_result_that_cannot_be_sent_is_undone(batch: int) -> None:
     app = App("sums", on_error="skip")
     app.stream("in", key=str, value=str).agg("texts", last=Last(), n=Distinct(), size=Sum(len)).to("out")
@@ -237,6 +267,17 @@ def test_state_beyond_the_limit_fails_its_record_and_other_keys_go_on(batch: int
     assert len(messages) == 2
     assert b"the key 'robot' in the store visited" in messages[0]
     assert b"ottla topic set pages-visited-changelog max.message.bytes=" in messages[0]
+
+
+@BATCHES
+def test_a_key_beyond_the_limit_fails_only_its_record_in_a_window(batch: int) -> None:
+    app = App("keys", on_error="skip")
+    app.stream("in", key=str).window(tumbling("1m")).count("counts").final().to("out")
+    with app.test(batch=batch, topics={"keys-counts-changelog": {"max.message.bytes": 500}}) as world:
+        for key in ("a", "a", "x" * 500, "b"):
+            send(world, "in", b"", key=key)
+        world.advance("5m")
+        assert world.read("out") == [("a", 2), ("b", 1)]
 
 
 def test_the_limit_is_exactly_that_of_the_changelog() -> None:
