@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -11,7 +11,6 @@ from ottla.client.group.positions import is_at_end
 
 from .rows import Batch, Place, Rows, batches_of
 from .state.changelog import ClusterChangelogs
-from .steps.topic_limits import with_event_times
 from .topic_codecs import TopicCodec, learn
 
 RECORDS_AT_ONCE = 2_000
@@ -114,18 +113,12 @@ class TransactionLedger(GroupInputs):
         transactional_id: str,
         partitions: Callable[[], Awaitable[Mapping[str, int]]],
         codecs: Sequence[TopicCodec] = (),
-        passages: Collection[str] = (),
     ) -> None:
         super().__init__(consumer, codecs)
-        self._passages = passages
         self._partitions = partitions
         self._client = client
         self._transactional_id = transactional_id
         self.changelogs = ClusterChangelogs(client)
-
-    async def read(self) -> Sequence[Batch]:
-        """See Ledger.read."""
-        return [with_event_times(batch) if batch.topic in self._passages else batch for batch in await super().read()]
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[TransactionOutputs]:

@@ -219,7 +219,7 @@ class Worker:
             run_beside(standbys.run(), opened)
             storages = standbys.storage
         assert self._watch is not None
-        ledger = TransactionLedger(client, consumer, self._name, self._watch.before_commit, codecs, app.graph.passages)
+        ledger = TransactionLedger(client, consumer, self._name, self._watch.before_commit, codecs)
         return StateEngine(app, ledger, partitions, wall_clock_ms, storages, progress=self._roster.progress)
 
     def _make_answers(self, engine: StateEngine, partitions: Mapping[str, int], opened: AsyncExitStack) -> Answers:

@@ -157,7 +157,6 @@ class Group:
         own = internal_configs(graph)
         for name in (*own, *self._configs):
             topics.limits[name] = Limits.of({**own.get(name, {}), **self._configs.get(name, {})})
-        topics.passages = graph.passages
         app.limits = TopicLimits(topics.limits, topics.now_ms)
 
     async def stop(self) -> None:

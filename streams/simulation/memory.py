@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 from ottla.client import (
@@ -23,7 +23,7 @@ from ..names import check_name
 from ..rows import Batch, Headers, Origin, Place, Rows, batches_of
 from ..state.committed import Change
 from ..state.storage import Bounds
-from ..steps.topic_limits import Limits, with_event_times
+from ..steps.topic_limits import Limits
 
 DEFAULTS = Limits()
 
@@ -40,7 +40,6 @@ class Topics:
         self.partitions = partitions
         self.batch = batch
         self.limits: dict[str, Limits] = {}  # of topics that do not have the cluster's defaults
-        self.passages: Collection[str] = ()
         self._latency_s = latency_s
         self.now_ms = now_ms
         self.chance = chance
@@ -154,7 +153,7 @@ class MemoryInputs:
         begin = self._positions[place]
         records = topics.logs[place][begin : begin + topics.chance.randint(1, topics.batch)]
         self._positions[place] += len(records)
-        return [with_event_times(batch) if batch.topic in topics.passages else batch for batch in batches_of(records)]
+        return batches_of(records)
 
     def is_at_end(self, place: Place) -> bool:
         """See Ledger.is_at_end."""

@@ -9,6 +9,7 @@ from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicN
 
 from ..app import App
 from ..client_parts import ProducerOutputs
+from ..repartition import ORDER
 from ..rows import Batch, Origin, batches_of
 from ..steps.counts import Counts
 from ..steps.failures import INCOMPLETE, Failures
@@ -94,7 +95,9 @@ async def _completed(client: Client, letter: DeadLetter) -> DeadLetter:
         return letter
     if not found or found[0].offset != offset:
         return letter
-    return letter._replace(record=with_event_times(batches_of(found)[0]).record(0), is_whole=True)
+    record = with_event_times(batches_of(found)[0]).record(0)
+    headers = tuple(header for header in record.headers if header[0] != ORDER)
+    return letter._replace(record=record._replace(headers=headers), is_whole=True)
 
 
 async def retry(client: Client, app: App, step: str | None = None) -> Retried:
