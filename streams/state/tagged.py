@@ -105,7 +105,7 @@ _declared: WeakSet[type] = WeakSet()
 
 def is_storable(kind: Any) -> bool:
     """Return whether the tagged encoding has a form for the objects of a class."""
-    return kind in _FORMS or (isinstance(kind, type) and _is_record(kind))
+    return isinstance(kind, type) and (kind in _FORMS or _is_record(kind))
 
 
 def _is_record(kind: type) -> bool:
