@@ -1,0 +1,35 @@
+"""Every public name of ``ottla.streams``, and every method that a program may call, is in its manual."""
+
+import inspect
+import re
+from pathlib import Path
+
+import ottla.streams as streams
+from ottla.streams.aggregates import Aggregate
+from ottla.streams.testing import World
+from ottla.streams.windows.description import Results, Windowed
+
+MANUAL = Path(__file__).parents[2] / "docs" / "streams.md"
+OF_THE_ENGINE = {
+    "App": {"is_transactional", "old_records", "written_topics"},
+    "Retry": {"pauses_s"},
+    "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "places", "prefetch"}
+    | {"remove", "roll_back", "stored", "unframed"},
+}
+"""Methods that only steps and workers call. The same holds for all methods of aggregates."""
+
+
+def methods(kind: type) -> set[str]:
+    own = (vars(base) for base in kind.__mro__ if base.__module__.startswith("ottla.streams"))
+    found = {name for some in own for name, each in some.items() if inspect.isfunction(each) or type(each) is property}
+    return {name for name in found if not name.startswith("_")} - OF_THE_ENGINE.get(kind.__name__, set())
+
+
+def test_every_public_name_and_method_is_documented() -> None:
+    code = " ".join(re.findall(r"```.*?```|`[^`]+`", MANUAL.read_text(), re.DOTALL))
+    words = set(re.findall(r"\w+", code))
+    exported = [each for name in streams.__all__ if inspect.isclass(each := getattr(streams, name))]
+    kinds = [kind for kind in (*exported, Windowed, Results, World) if not issubclass(kind, Aggregate)]
+    names = [*streams.__all__, *(f"{kind.__name__}.{name}" for kind in kinds for name in sorted(methods(kind)))]
+    assert {"App", "Stream.map", "Results.final", "World.crash"} <= set(names)
+    assert [name for name in names if name.rpartition(".")[2] not in words] == []
