@@ -4,7 +4,7 @@ Each task before the topic is a channel, named by its unit and partition number.
 partition, behind its records:
 
     ottla.streams.time   "CHANNEL WATERMARK", as text
-    ottla.streams.state  one byte: AT_END if the task has handled all its input, plus HAS_SENT if records precede it
+    ottla.streams.state  | complete: i64 | wall clock: i64 | has sent records since its last mark: u8 |
 
 If the order of records matters behind the topic, each has a first header, which no step sees:
 
@@ -20,32 +20,35 @@ from .event_time import NEVER
 from .rows import Headers
 
 MARK, STATE, ORDER = "ottla.streams.time", "ottla.streams.state", "ottla.streams.order"
-AT_END, HAS_SENT = 1, 2
+MARK_STATE = struct.Struct(">qq?")
 ORDER_TIMES = struct.Struct(">qqq")
 IDLE = 1 << 62
 """The watermark with which older releases let the next task follow its own clock. It tells nothing of the input."""
 
 
 class Mark(NamedTuple):
-    """The progress of one channel."""
+    """The progress of one channel at ``now_ms`` by the wall clock.
+
+    It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock.
+    """
 
     channel: str
     time_ms: int
-    is_at_end: bool = False
-    has_sent: bool = False
+    complete_ms: int
+    now_ms: int
+    has_sent: bool
 
     @property
     def headers(self) -> Headers:
         """The headers of the mark's record."""
-        state = AT_END * self.is_at_end + HAS_SENT * self.has_sent
-        return ((MARK, f"{self.channel} {self.time_ms}".encode()), (STATE, bytes([state])))
+        return ((MARK, f"{self.channel} {self.time_ms}".encode()), (STATE, MARK_STATE.pack(*self[2:])))
 
 
 def read_mark(headers: Headers) -> Mark:
-    """Return the mark in headers that begin with MARK."""
+    """Return the mark in headers that begin with MARK. Those of older releases have no state."""
     channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
-    [state] = dict(headers).get(STATE) or b"\0"
-    return Mark(channel, known_watermark(int(time)), bool(state & AT_END), bool(state & HAS_SENT))
+    state = dict(headers).get(STATE)
+    return Mark(channel, known_watermark(int(time)), *(MARK_STATE.unpack_from(state) if state else (NEVER, 0, False)))
 
 
 def known_watermark(time_ms: int) -> int:

@@ -59,14 +59,17 @@ class Task:
         for step in self._entries[topic]:
             step.advance(step, time_ms)
 
-    def tick(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
-        """Let steps notice that the wall clock has moved, and that topics are idle."""
+    def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
+        """Move the watermarks of the inputs that are idle."""
         for topic, steps in self._entries.items():
             if is_at_end(topic):
                 for step in steps:
                     step.seen_at_end(now_ms)
-        for each in self._steps:
-            each.tick()
+
+    def tick(self) -> None:
+        """Let steps do what is due by the wall clock."""
+        for step in self._steps:
+            step.tick()
 
     @property
     def due_ms(self) -> int | None:

@@ -35,36 +35,30 @@ by_key, by_offset = itemgetter(KEY), itemgetter(OFFSET)
 class Chunk:
     """Consecutive records of a channel, of which those from ``at`` on are left. ``rows`` is empty until it is loaded.
 
-    ``number`` is that of their batch in the inbox, and ``parts`` the number of entries that the store has of them.
+    They were sent by ``sent_ms``, by the wall clock. ``parts`` is the number of entries that the store has of them.
     """
 
-    __slots__ = ("at", "first_offset", "number", "parts", "rows")
+    __slots__ = ("at", "first_offset", "parts", "rows", "sent_ms")
 
-    def __init__(self, rows: list[Row], first_offset: int, number: int, parts: int = 0) -> None:
+    def __init__(self, rows: list[Row], first_offset: int, sent_ms: int) -> None:
         self.rows = rows
         self.first_offset = first_offset
-        self.number = number
-        self.parts = parts
+        self.sent_ms = sent_ms
+        self.parts = 0
         self.at = 0
 
 
 class Channel:
-    """The records of one task before the topic that wait, and its progress.
+    """The records of one task before the topic that wait, and its progress behind them. See ``Mark``."""
 
-    ``time_ms`` is the watermark behind the last record that was read. If the task has said that it was at the end of
-    its input, ``claimed`` has the offset of that mark, and the number of the inbox's last batch before it can have been
-    written. That is ``confirmed`` once the partition has been read to its end without other news of the channel.
-    """
-
-    __slots__ = ("chunks", "claimed", "confirmed", "is_at_end", "name", "rank", "time_ms")
+    __slots__ = ("chunks", "complete_ms", "name", "rank", "time_ms")
 
     def __init__(self, name: str, rank: int, time_ms: int) -> None:
         self.name = name
         self.rank = rank
         self.time_ms = time_ms
+        self.complete_ms = NEVER
         self.chunks: deque[Chunk] = deque()
-        self.is_at_end = False
-        self.claimed = self.confirmed = -1, -1
 
     @property
     def head(self) -> Row:
@@ -90,6 +84,7 @@ class Channels:
         senders: Mapping[str, int],
         saved: dict[str, int],
         store: Store[bytes, bytes] | None,
+        now_ms: int,
     ) -> None:
         self.topic = topic
         self._counts = senders
@@ -97,7 +92,6 @@ class Channels:
         self._store = store
         self._by_name: dict[str, Channel] = {}
         self.all: list[Channel] = []  # by rank
-        self.at_end_number = -1  # of the inbox's last batch when the partition was last seen at its end
         for unit, count in senders.items():
             for number in range(count):
                 self._channel(channel_of(unit, number))
@@ -105,7 +99,7 @@ class Channels:
             if key.startswith(f"{topic} ") and key.split()[1] in self._counts:
                 self._channel(key.removeprefix(f"{topic} "))
         if store is not None:
-            self._load(store)
+            self._load(store, now_ms)
 
     def _channel(self, name: str) -> Channel:
         channel = self._by_name.get(name)
@@ -138,60 +132,52 @@ class Channels:
         kept, headers = [], []
         for index, some in enumerate(batch.headers):
             if some and some[0][0] == MARK:
-                self._note_mark(read_mark(some), batch.offsets[index])
+                self._note_mark(read_mark(some))
             else:
                 kept.append(index)
                 headers.append(some[1:] if some and some[0][0] == ORDER else some)
         return Batch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
 
-    def add(self, batch: Batch, number: int) -> bool:
+    def add(self, batch: Batch, read_ms: int) -> bool:
         """Put records into their channels. Returns whether a mark says that its task has sent records."""
-        found: dict[bytes, tuple[Channel, list[Row]]] = {}
+        found: dict[bytes, tuple[Channel, list[Row]]] = {}  # since the last mark of each channel
         has_sent, size, unpack, before_ms = False, ORDER_TIMES.size, ORDER_TIMES.unpack_from, self.watermark_ms
         for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
             kind, data = headers[0] if headers else ("", b"")
             if kind == MARK:
-                has_sent |= self._note_mark(read_mark(headers), offset)
+                mark = read_mark(headers)
+                self._note_mark(mark)
+                has_sent |= mark.has_sent
+                if found.pop(mark.channel.encode(), None) is not None:
+                    self._by_name[mark.channel].chunks[-1].sent_ms = min(read_ms, mark.now_ms)
                 continue
             if kind == ORDER and data is not None:
                 name, (watermark, own, written), headers = data[size:], unpack(data), headers[1:]
-            else:
+            else:  # an older release of the program or of Ottla has written it
                 name, watermark, own, written = b"", before_ms, before_ms, time
             if (known := found.get(name)) is None:
                 known = found[name] = self._channel(name.decode()), []
+                known[0].chunks.append(Chunk(known[1], offset, read_ms))
             channel, rows = known
-            if watermark > channel.time_ms:
-                channel.time_ms = watermark
-            channel.is_at_end = False
             # A sender without stores forgets its watermark at a restart, so that of the channel counts, too.
-            watermark = channel.time_ms
+            watermark = channel.time_ms = watermark if watermark > channel.time_ms else channel.time_ms
             order = time if not rows or time > rows[-1][KEY] else rows[-1][KEY]
             own = own if own > watermark else watermark
             written = written if written > time else time
             rows.append((order, channel.rank, offset, time, key, value, headers, watermark, own, written))
-        for channel, rows in found.values():
-            channel.chunks.append(Chunk(rows, rows[0][OFFSET], number))
+        for channel, _ in found.values():
             self._save_time(channel)
         return has_sent
 
-    def _note_mark(self, mark: Mark, offset: int) -> bool:
+    def _note_mark(self, mark: Mark) -> None:
         channel = self._channel(mark.channel)
         channel.time_ms = max(channel.time_ms, mark.time_ms)
-        channel.is_at_end = mark.is_at_end
-        channel.claimed = offset, self.at_end_number
+        channel.complete_ms = mark.complete_ms
         self._save_time(channel)
-        return mark.has_sent
 
     def _save_time(self, channel: Channel) -> None:
         if channel.rank >= 0:
             self._saved[f"{self.topic} {channel.name}"] = channel.time_ms
-
-    def seen_at_end(self, number: int) -> None:
-        """Note that the partition has been read to its end. ``number`` is that of the inbox's last batch."""
-        self.at_end_number = number
-        for channel in self.all:
-            if channel.is_at_end:
-                channel.confirmed = channel.claimed
 
     def remove(self, channel: Channel, count: int) -> None:
         """Remove the first records of a channel, all of one chunk."""
@@ -233,11 +219,11 @@ class Channels:
                 if store.get(_key(channel, -1)) != position:
                     store[_key(channel, -1)] = position
 
-    def _load(self, store: Store[bytes, bytes]) -> None:
+    def _load(self, store: Store[bytes, bytes], now_ms: int) -> None:
         for name, first_offset, part in sorted(tuple(msgspec.msgpack.decode(key)) for key in store):
             chunks = self._channel(name).chunks
             if first_offset >= 0 and part == 0:
-                chunks.append(Chunk([], first_offset, 0))
+                chunks.append(Chunk([], first_offset, now_ms + 1))
             if first_offset >= 0:
                 chunks[-1].parts += 1
         for channel in self.all:

@@ -374,7 +374,7 @@ class StateEngine:
             read += done.result()
         for batch in read:
             inbox = self._inbox((self._graph.unit_of(batch.topic), batch.partition))
-            inbox.add(batch)
+            inbox.add(batch, self._now_ms())
             if inbox.counts[batch.topic] > INBOX_MAX and batch.place not in self._paused:
                 self._paused.add(batch.place)
                 self._ledger.pause(batch.place)
@@ -401,14 +401,17 @@ class StateEngine:
         now_s, now_ms = asyncio.get_running_loop().time(), self._now_ms()
         if self._time is None or now_s - self._ticked_s < TICK_S:
             return
-        self._ticked_s = now_s
+        # In a test, new marks at each look at the clock would keep the workers busy for ever.
+        looks_at_inputs, self._ticked_s = not self._is_test or self._ticked_s == -inf, now_s
         if not self._is_test:
             now_ms -= now_ms % MARK_MS
             if now_ms != self._marked_ms:
                 self._marked_ms = now_ms
                 self._want_marks()
         for task in self._loaded():
-            task.steps.tick(now_ms, partial(self._has_handled_all, (task.unit, task.number)))
+            if looks_at_inputs:
+                task.steps.notice_idle(now_ms, partial(self._has_handled_all, (task.unit, task.number)))
+            task.steps.tick()
             if task.steps.failures.stopped is not None:
                 raise task.steps.failures.stopped
 
@@ -460,11 +463,11 @@ class StateEngine:
         if self._waits_for_marks():
             self._progress.request_marks()
         are_wanted = self._are_marks_wanted or any(task.has_sent for task in self.tasks.values())
-        self._are_marks_wanted = False
+        self._are_marks_wanted, now_ms = False, self._now_ms()
         for task in self._loaded():
             self._check(task)
             task.write_changes(outputs)
-            task.write_marks(outputs, self._partitions, are_wanted=are_wanted)
+            task.write_marks(outputs, self._partitions, now_ms, are_wanted=are_wanted)
         await outputs.room()
         await self._follow_partitions()
         # Records read since then belong to the next transaction. From here to the commit no other task runs.

@@ -7,33 +7,31 @@ from ..rows import Batch, Place
 
 
 class Unread:
-    """One batch, of which the records from index ``at`` on are left. ``number`` tells in which order batches came.
+    """One batch, of which the records from index ``at`` on are left. It was read before ``read_ms``.
 
     ``keys`` and ``written`` are for ``merge``, which fills them when it needs them.
     """
 
-    __slots__ = ("at", "batch", "keys", "number", "written")
+    __slots__ = ("at", "batch", "keys", "read_ms", "written")
 
-    def __init__(self, batch: Batch, number: int) -> None:
+    def __init__(self, batch: Batch, read_ms: int) -> None:
         self.batch = batch
-        self.number = number
+        self.read_ms = read_ms
         self.at = 0
         self.keys: Sequence[int] = ()
         self.written: Sequence[int] = ()
 
 
 class Inbox:
-    """A queue of batches for each topic of a task. ``number`` is that of the last batch."""
+    """A queue of batches for each topic of a task."""
 
     def __init__(self, topics: Sequence[str]) -> None:
         self.queues: dict[str, deque[Unread]] = {topic: deque() for topic in topics}
         self.counts = dict.fromkeys(topics, 0)
-        self.number = 0
 
-    def add(self, batch: Batch) -> None:
+    def add(self, batch: Batch, now_ms: int) -> None:
         """Append records that were read."""
-        self.number += 1
-        self.queues[batch.topic].append(Unread(batch, self.number))
+        self.queues[batch.topic].append(Unread(batch, now_ms + 1))
         self.counts[batch.topic] += len(batch.offsets)
 
     def take(self, topic: str, records_max: int) -> Batch:

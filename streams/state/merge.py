@@ -5,8 +5,8 @@ earliest among the first ones of all inputs; ties go to tables, and then by the 
 within an input always stays. An input without a record here may still have an earlier one, so the others wait for it:
 
 * for a partition, until it is read to its end;
-* for a channel, until its watermark has passed them, or its task has reported the end of its input since they were
-  read.
+* for a channel, until its watermark has passed them, or a mark says that it has sent the results of all input that was
+  written before them, by the wall clock.
 
 So the order depends only on the records, unless one is written after later ones of other inputs have been handled.
 
@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, islice
 from typing import NamedTuple
 
-from ..event_time import InputProgress
+from ..event_time import NEVER, InputProgress
 from ..rows import Batch, TimedBatch
 from ..task import Task
 from .channels import KEY, OFFSET, RANK, WATERMARK, WRITTEN, Channels, Row, by_key
@@ -33,13 +33,12 @@ LAST: Position = 1 << 63, 0, 0
 
 
 class _Head(NamedTuple):
-    """The first record of an input. ``number`` and ``last_offset`` are those of its batch in the inbox."""
+    """The first record of an input, which had reached the task's topic by ``arrived_ms``."""
 
     position: Position
     written_ms: int
     topic: str
-    number: int
-    last_offset: int
+    arrived_ms: int
 
 
 class _Turn(NamedTuple):
@@ -79,6 +78,7 @@ class Merge:
         self._cyclic = task.graph.cyclic.intersection(channels)
         self._tables = {topic for topic in self._plain if topic in task.graph.tables and not task.has_own_times(topic)}
         self._last_topic = ""
+        self._complete_ms = NEVER
 
     # --- for the engine ----------------------------------------------------------------------------------------------
 
@@ -92,14 +92,16 @@ class Merge:
         """Whether records wait for a task before a repartition topic."""
         return bool(self._channels) and isinstance(self._next(), str)
 
-    @property
-    def is_at_end(self) -> bool:
-        """Whether the task has handled all input that there is, as far as it can know."""
-        for topic, queue in self._inbox.queues.items():
-            if topic not in self._cyclic and (queue or self._may_have_more(topic)):
-                return False
-        waited_for = (channels for topic, channels in self._channels.items() if topic not in self._cyclic)
-        return all(each.is_at_end and not each.chunks for channels in waited_for for each in channels.active)
+    def complete_ms(self, now_ms: int) -> int:
+        """Return the time of the wall clock up to which the task has handled all input. See ``Mark``."""
+        times = [now_ms]
+        for topic in self._plain:
+            times.append(NEVER if self._inbox.queues[topic] or self._may_have_more(topic) else now_ms)
+        for topic in self._channels.keys() - self._cyclic:
+            times += [NEVER if each.chunks else each.complete_ms for each in self._channels[topic].active]
+        if min(times) != NEVER:
+            self._complete_ms = min(times)
+        return self._complete_ms
 
     def handle(self, records_max: int) -> int:
         """Feed the task up to so many records. Returns how many it has read or got."""
@@ -126,9 +128,6 @@ class Merge:
         queues = self._inbox.queues
         if self._is_single:
             return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
-        for topic, channels in self._channels.items():
-            if not queues[topic] and not self._may_have_more(topic):
-                channels.seen_at_end(self._inbox.number)
         if any(not queues[topic] and self._may_have_more(topic) for topic in self._plain):
             return None
         heads = self._heads()
@@ -146,13 +145,13 @@ class Merge:
             if queue := self._inbox.queues[topic]:
                 first = self._with_keys(queue[0])
                 position = first.keys[first.at], self._ranks[topic], 0
-                heads.append(_Head(position, first.written[first.at], topic, first.number, 0))
+                heads.append(_Head(position, first.written[first.at], topic, first.read_ms))
         for topic, channels in self._channels.items():
             for channel in channels.all:
                 if channel.chunks:
                     row, chunk = channel.head, channel.chunks[0]
                     position = row[KEY], self._ranks[topic], channel.rank
-                    heads.append(_Head(position, row[WRITTEN], topic, chunk.number, chunk.rows[-1][OFFSET]))
+                    heads.append(_Head(position, row[WRITTEN], topic, chunk.sent_ms))
         return sorted(heads)
 
     def _with_keys(self, unread: Unread) -> Unread:
@@ -164,16 +163,14 @@ class Merge:
 
     def _limit(self, heads: Sequence[_Head]) -> tuple[Position, str]:
         """Return the first position at which a channel without records may still send one, and its topic."""
-        found = LAST, ""
+        found, arrived_ms = (LAST, ""), max([head.arrived_ms for head in heads], default=NEVER)
         for topic, channels in self._channels.items():
             if topic in self._cyclic:
                 if self._inbox.queues[topic] and not any(head.topic == topic for head in heads):
                     return (-LAST[0], 0, 0), topic  # what it has is read first
                 continue
-            offset = max((head.last_offset for head in heads if head.topic == topic), default=-1)
-            number = max((head.number for head in heads if head.topic != topic), default=-1)
             for channel in channels.active:
-                if not channel.chunks and (channel.confirmed[0] < offset or channel.confirmed[1] < number):
+                if not channel.chunks and channel.complete_ms < arrived_ms:
                     found = min(found, ((channel.time_ms, self._ranks[topic], channel.rank), topic))
         return found
 
@@ -199,9 +196,9 @@ class Merge:
             self._task.feed(batch)
             return len(batch.offsets)
         if turn.reads:
-            number = inbox.queues[topic][0].number
+            read_ms = inbox.queues[topic][0].read_ms
             batch = inbox.take(topic, LAST[0])
-            if channels.add(batch, number):
+            if channels.add(batch, read_ms):
                 self._progress.request_marks()  # tasks of other workers may wait for ours
         elif self._is_single:
             batch = inbox.take(topic, records_max)

@@ -74,7 +74,7 @@ class StateTask:
         channels = {}
         for topic in inputs.inbox.queues.keys() & graph.passages:
             store = parts.store(graph.ordered[topic]) if topic in graph.ordered else None
-            channels[topic] = Channels(topic, inputs.senders(topic), parts.times, store)
+            channels[topic] = Channels(topic, inputs.senders(topic), parts.times, store, parts.now_ms())
         channels = dict(sorted(channels.items()))
         self.merge = Merge(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
 
@@ -163,7 +163,7 @@ class StateTask:
                 outputs.send(store.spec.changelog, rows, rows, self.number)
                 self._sent[store.spec.changelog] = len(changes)
 
-    def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], *, are_wanted: bool) -> None:
+    def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], now_ms: int, *, are_wanted: bool) -> None:
         """Tell the next tasks how far this one has come. ``partitions`` has the number of partitions by topic.
 
         With ``are_wanted``, ordered topics get marks even if the watermark has not moved.
@@ -171,8 +171,8 @@ class StateTask:
         parts = self._parts
         for topic, time_ms in parts.marks.items():
             if self._marks.get(topic) != time_ms or (are_wanted and topic in parts.ordered):
-                mark = Mark(parts.channel, time_ms, self.merge.is_at_end, topic in parts.sent)
-                rows = made_rows(topic, [None], [None], [parts.now_ms()], [mark.headers])
+                mark = Mark(parts.channel, time_ms, self.merge.complete_ms(now_ms), now_ms, topic in parts.sent)
+                rows = made_rows(topic, [None], [None], [now_ms], [mark.headers])
                 for number in range(partitions[topic]):
                     outputs.send(topic, rows, rows, number)
 
