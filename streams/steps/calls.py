@@ -104,8 +104,8 @@ class CallStep(Step):
                 finish = self._operation.finish
                 call.result, call.error = result if finish is None else finish(result), None
                 break
-            except Exception as error:
-                call.error = error
+            except (Exception, asyncio.CancelledError) as error:
+                call.error = _as_failure(error)
                 if pause_s is not None:
                     await asyncio.sleep(pause_s)
         call.is_done = True
@@ -115,7 +115,12 @@ class CallStep(Step):
         self._running.discard(task)
         if task.cancelled():
             return
-        self._release()
+        if self._begun:
+            first = self._begun[0]
+            try:
+                self._release()
+            except Exception as error:  # of a later step; the event loop would only log it
+                self._parts.failures.handle(self.name, first.batch.record(first.row[-1]), error, "stop")
         self._begin()
         self._parts.moved()
 
@@ -156,3 +161,14 @@ class CallStep(Step):
     def _pass_times(self) -> None:
         while self._times and self._times[0][0] <= self._released:
             super().pass_time(self._times.popleft()[1])
+
+
+def _as_failure(error: BaseException) -> Exception:
+    """Return the error of a call. Raises it if the call's own task is cancelled, and not only one that it awaited."""
+    if isinstance(error, Exception):
+        return error
+    if (task := asyncio.current_task()) is None or task.cancelling():
+        raise error
+    failure = RuntimeError("the function awaited something that was cancelled")
+    failure.__cause__ = error
+    return failure
