@@ -1,0 +1,72 @@
+"""Random programs equal their definitions, and the comparison notices the faults that it is meant for."""
+
+import importlib
+
+import msgspec
+import pytest
+
+from ottla.streams.event_time import PartitionTime
+from ottla.streams.rows import Batch
+from ottla.streams.state.codecs import ExactCodec
+from ottla.streams.state.merge import LAST, Merge
+from ottla.streams.state.store import Store
+from ottla.streams.steps.source import SourceStep
+
+from .runs import difference
+
+
+@pytest.mark.by_day(seed=12)
+@pytest.mark.parametrize("seed", range(400))
+def test_a_random_program_equals_its_definition_however_its_input_arrives(seed: int) -> None:
+    assert difference(seed) is None
+
+
+def history_follows_the_clock(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(PartitionTime, "_idle_time_ms", lambda self, now_ms: now_ms - 10_000)
+
+
+def state_is_plain_json(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(ExactCodec, "encode", lambda self, value: msgspec.json.encode(value))
+
+
+def arguments_are_shared(patch: pytest.MonkeyPatch) -> None:
+    for name in ("state.folds", "windows.step"):
+        module = importlib.import_module(f"ottla.streams.{name}")
+        for function in {"copied", "copied_all"}.intersection(vars(module)):
+            patch.setattr(module, function, lambda given: given)
+
+
+def time_advances_after_a_batch(patch: pytest.MonkeyPatch) -> None:
+    def pass_on(self, rows, batch):
+        self.pass_on(rows._replace(batch=Batch._make(batch)))
+        self.advance(self, batch.watermarks[-1])
+
+    patch.setattr(SourceStep, "_pass_on_timed", pass_on)
+
+
+def failed_records_keep_their_changes(patch: pytest.MonkeyPatch) -> None:
+    settle = Store._settle
+    patch.setattr(Store, "_restore", lambda *_: None)
+    patch.setattr(Store, "_settle", lambda self, has_succeeded: settle(self, True))
+
+
+def no_task_waits_for_another(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Merge, "_limit", lambda self, heads: (LAST, ""))
+
+
+BUGS = {
+    history_follows_the_clock: 1,
+    state_is_plain_json: 0,
+    arguments_are_shared: 87,
+    time_advances_after_a_batch: 2,
+    failed_records_keep_their_changes: 50,
+    no_task_waits_for_another: 0,
+}
+"""Each planted bug, with the first seed that shows it."""
+
+
+@pytest.mark.parametrize("plant", BUGS, ids=lambda plant: plant.__name__)
+def test_a_planted_bug_gives_a_wrong_result(plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert difference(BUGS[plant]) is None
+    plant(monkeypatch)
+    assert difference(BUGS[plant]) is not None

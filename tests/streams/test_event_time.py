@@ -1,0 +1,339 @@
+"""When the watermark moves, in which order records meet, and what is counted as dropped."""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from ottla.client import ConfigError, TransactionAborted
+from ottla.streams import App, Collect, Record, StepFailed, Store, tumbling
+from ottla.streams.event_time import NEVER, IdlePolicy, InputProgress, PartitionTime, TimeContext
+from ottla.streams.figures import Figures
+from ottla.streams.repartition import IDLE, MARK
+from ottla.streams.simulation.memory import MemoryLedger
+from ottla.streams.state import channels
+from ottla.streams.testing import BEGAN_MS, World
+
+MINUTE, DAY = 60_000, 86_400_000
+YESTERDAY = BEGAN_MS - DAY
+
+
+def minutes(*, rekeyed: bool = False, disorder: Any = 0, **options: Any) -> App:
+    app = App("minutes", **options)
+    stream = app.stream("in", key=str, value=int, disorder=disorder)
+    stream = stream.key_by(lambda _: "all", key=str) if rekeyed else stream
+    stream.window(tumbling("1m")).count("counts").final().to("out")
+    return app
+
+
+def values(world: World, topic: str = "out") -> list[Any]:
+    return [value for _, value in world.read(topic)]
+
+
+# --- idle inputs -----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_a_backfill_that_pauses_loses_nothing_and_the_log_says_once_why_windows_stay_open(
+    rekeyed: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    with minutes(rekeyed=rekeyed).test() as world:
+        world.advance("30s")  # the worker runs before there is any record
+        for load in range(3):
+            for second in range(40):
+                world.send("in", 1, key="a", timestamp_ms=YESTERDAY + (40 * load + second) * 1000)
+            world.advance("1h")
+        assert (values(world), world.dropped) == ([60], {})
+        world.send("in", 1, key="a")
+        assert values(world) == [60]
+    [message] = [record.getMessage() for record in caplog.records]
+    assert "windows stay open" in message
+    assert 'App(idle="10s")' in message
+
+
+def test_a_live_topic_follows_the_clock_less_its_disorder() -> None:
+    with minutes(disorder="10m").test() as world:
+        world.send("in", 1, key="a", timestamp_ms=BEGAN_MS - 5 * MINUTE)
+        world.advance("5m")
+        world.send("in", 1, key="a", timestamp_ms=BEGAN_MS - 5 * MINUTE + 1)
+        world.advance("1m")
+        assert values(world) == []
+        world.crash()
+        world.advance("15s")
+        assert (values(world), world.dropped) == ([2], {})
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_empty_and_old_partitions_of_a_live_topic_hold_nothing_back(workers: int) -> None:
+    with minutes(rekeyed=True).test(partitions=3, workers=workers) as world:
+        world.send("in", 1, key="a", timestamp_ms=YESTERDAY, partition=0)
+        world.advance("1h")
+        assert values(world) == []
+        world.send("in", 1, key="a", partition=1)
+        world.advance("2m")
+        assert values(world) == [1, 1]
+
+
+def test_a_left_join_waits_for_the_history_of_its_other_side_but_not_for_a_topic_without_live_records() -> None:
+    app = App("paid")
+    orders, payments = (app.stream(topic, key=str, value=int) for topic in ("orders", "payments"))
+    orders.left_join(payments, lambda order, payment: f"{order} {payment}", within="1m").to("out")
+    with app.test() as world:
+        for order in (1, 2):
+            world.send("orders", order, key=f"k{order}", timestamp_ms=YESTERDAY + order * 10 * MINUTE)
+        world.advance("1h")
+        world.send("payments", 7, key="k1", timestamp_ms=YESTERDAY + 10 * MINUTE + 1000)
+        assert values(world) == ["1 7"]
+    with app.test() as world:
+        world.send("orders", 1, key="k1")
+        world.advance("2m")
+        assert values(world) == ["1 None"]
+
+
+def test_a_program_that_gives_idle_keeps_the_clock_for_history() -> None:
+    with minutes(idle="10s").test() as world:
+        world.send("in", 1, key="a", timestamp_ms=YESTERDAY)
+        world.advance("11s")
+        assert values(world) == [1]
+
+
+def test_without_the_wall_clock_only_records_move_event_time() -> None:
+    for options, expected in (({}, []), ({"idle": "5s"}, [1])):
+        with minutes(rekeyed=True, wall_clock=False, **options).test(partitions=2) as world:
+            for _ in range(2):
+                world.send("in", 1, key="a")
+                world.advance("1h")
+            assert values(world) == expected, "the empty partition follows the other one only with idle"
+    with pytest.raises(ConfigError, match="wall_clock"):
+        App("wrong", wall_clock="no")
+
+
+def watched(now_ms: int) -> PartitionTime:
+    return PartitionTime("s", "in", 0, TimeContext(IdlePolicy(), InputProgress(), {}, (), True), {}, now_ms)
+
+
+def look(time: PartitionTime, begin_ms: int, end_ms: int) -> None:
+    for now_ms in range(begin_ms, end_ms + 1, 1000):
+        time.seen_at_end(now_ms)
+
+
+def test_a_worker_that_lags_stays_live_but_an_input_that_falls_behind_does_not() -> None:
+    lagging, delayed = watched(BEGAN_MS), watched(BEGAN_MS)
+    for time in (lagging, delayed):
+        time.seen([BEGAN_MS], BEGAN_MS)
+        time.seen_at_end(BEGAN_MS)
+    lagging.seen([BEGAN_MS + 1000], BEGAN_MS + 10 * MINUTE)
+    for second in range(1, 600):
+        delayed.seen([BEGAN_MS + second], BEGAN_MS + second * 1000)
+        delayed.seen_at_end(BEGAN_MS + second * 1000)
+    for time in (lagging, delayed):
+        look(time, BEGAN_MS + 10 * MINUTE, BEGAN_MS + 11 * MINUTE)
+    assert (lagging.time_ms, delayed.time_ms) == (BEGAN_MS + 11 * MINUTE - 10_000, BEGAN_MS + 599)
+
+
+def test_a_worker_that_was_blocked_does_not_take_its_input_for_idle() -> None:
+    time = watched(BEGAN_MS)
+    time.seen([BEGAN_MS], BEGAN_MS)
+    look(time, BEGAN_MS, BEGAN_MS + 1000)
+    look(time, BEGAN_MS + 70_000, BEGAN_MS + 72_000)  # what it knows of the end of the partition is 70 s old
+    assert time.time_ms == BEGAN_MS
+    assert watched(BEGAN_MS).seen([BEGAN_MS + DAY, 5], BEGAN_MS) == ([NEVER, 5], 1)
+
+
+# --- order -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_timers_fire_between_the_records_of_a_replay_though_other_partitions_are_empty(rekeyed: bool) -> None:
+    app = App("baskets")
+    baskets = app.store("baskets", key=str, value=int)
+
+    def add(item: Record[str, int], baskets: Store[str, int]) -> Iterator[object]:
+        baskets[item.key] = baskets.get(item.key, 0) + 1
+        yield item.at("30m")
+
+    items = app.stream("in", key=str, value=int)
+    items = items.key_by(lambda _: "all", key=str) if rekeyed else items
+    items.process(add, baskets, on_time=lambda item, baskets: [baskets[item.key]]).to("out")
+    with app.test(partitions=3) as world:
+        for number in range(12):
+            world.send("in", number, key="ann", timestamp_ms=YESTERDAY + number * 120 * MINUTE)
+        assert values(world) == list(range(1, 12))
+
+
+def collecting() -> App:
+    app = App("ordered")
+    numbers = app.stream("in", key=str, value=str).key_by(lambda _: "all", key=str)
+    numbers.window(tumbling(records=100)).agg("all", numbers=Collect(lambda text: int(text.strip()))).final().to("out")
+    return app
+
+
+@pytest.mark.parametrize("seed", range(1, 4))
+def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(channels, "PART_BYTES", 500)
+    with collecting().test(partitions=3, workers=2, batch=7, seed=seed) as world:
+        for partition in (2, 0, 1):
+            for number in range(partition, 300, 3):
+                world.send("in", f"{number:100}", key="a", timestamp_ms=YESTERDAY + number, partition=partition)
+        for _ in range(30):
+            world._loop.run_until_complete(asyncio.sleep(0.15))
+            world.crash()
+        assert [number for value in values(world) for number in value["numbers"]] == list(range(300))
+        stored = {record.key: record.value for record in world.records("ordered-all-pending-changelog")}
+        assert len(stored) > 1
+        assert [key for key, value in stored.items() if value is not None] == [b"times"]
+
+
+def test_records_and_marks_of_an_older_release_are_handled_and_move_no_clock() -> None:
+    app = App("old")
+    stream = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
+    stream.window(tumbling("1m")).reduce("sums", int.__add__, value=int).final().to("out")
+    with app.test() as world:
+        world.send("old-sums-repartition", 1, key="all", timestamp_ms=YESTERDAY)
+        world.send("old-sums-repartition", None, headers=((MARK, b"in 0 %d" % IDLE),))
+        world.advance("1h")
+        world.send("in", 2, key="a", timestamp_ms=YESTERDAY + 1)
+        world.send("in", 4, key="a", timestamp_ms=YESTERDAY + MINUTE)
+        assert values(world) == [3]
+
+
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_history_with_its_own_times_finds_a_table_as_it_was_when_the_record_was_written(rekeyed: bool) -> None:
+    app = App("names")
+    visits = app.stream("in", key=str, value=int, time=lambda at_ms: at_ms)
+    visits = visits.key_by(lambda _: "ann", key=str) if rekeyed else visits
+    visits.join(app.table("names", key=str, value=str), lambda _, name: name, name="named").to("out")
+    with app.test(partitions=2) as world:
+        for number, name in enumerate(("Ann", "Anna", "Anne")):
+            world.send("names", name, key="ann", timestamp_ms=BEGAN_MS - 100 + 10 * number)
+            world.send("in", YESTERDAY + number, key="ann", timestamp_ms=BEGAN_MS - 95 + 10 * number)
+        assert values(world) == ["Ann", "Anna", "Anne"]
+
+
+def test_a_table_does_not_overtake_records_that_are_in_an_asynchronous_step() -> None:
+    async def slowly(value: int) -> int:
+        await asyncio.sleep(1)
+        return value
+
+    app = App("slow")
+    prices = app.table("prices", key=str, value=int)
+    app.stream("in", key=str, value=int).map(slowly).join(prices, lambda _, price: price).to("out")
+    with app.test() as world:
+        for number in range(4):
+            world.send("prices", number, key="tea", timestamp_ms=YESTERDAY + 2 * number)
+            world.send("in", 1, key="tea", timestamp_ms=YESTERDAY + 2 * number + 1)
+        assert values(world) == [0, 1, 2, 3]
+
+
+def test_branches_that_meet_again_keep_the_order_of_their_input() -> None:
+    app = App("branches")
+    numbers = app.stream("in", key=str, value=int)
+    odd, even = numbers.filter(lambda number: number % 2), numbers.filter(lambda number: not number % 2)
+    odd.merge(even).to("merged")
+    odd.to("out")
+    even.to("out")
+    with app.test() as world:
+        for number in range(50):
+            world.send("in", number, key="a")
+        assert values(world, "merged") == values(world) == list(range(50))
+
+
+def test_a_stream_may_join_a_table_that_is_made_of_itself_under_other_keys() -> None:
+    app = App("cycle")
+    people = app.stream("in", key=str, value=str)
+    people.left_join(people.key_by(str, key=str).table("named"), lambda name, found: f"{name} {found}").to("out")
+    with app.test(partitions=2) as world:
+        world.send("in", "bob", key="ann")
+        assert values(world) == ["bob None"]
+        world.send("in", "cid", key="bob")
+        assert values(world) == ["cid bob"]
+
+
+# --- slow calls ------------------------------------------------------------------------------------------------------
+
+
+def test_a_slow_call_is_made_once_outside_of_a_transaction_and_named(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, begin, finish, began_s = [], MemoryLedger.begin, MemoryLedger.consumed_up_to, [0.0]
+
+    def timed(self):
+        began_s[0] = asyncio.get_running_loop().time()
+        return begin(self)
+
+    def limited(self, positions):
+        if asyncio.get_running_loop().time() - began_s[0] > 15:
+            raise TransactionAborted("it has timed out.")
+        finish(self, positions)
+
+    async def classify(seconds: int) -> int:
+        calls.append(seconds)
+        assert len(calls) < 5
+        await asyncio.sleep(seconds)
+        return seconds
+
+    monkeypatch.setattr(MemoryLedger, "begin", timed)
+    monkeypatch.setattr(MemoryLedger, "consumed_up_to", limited)
+    app = App("labels")
+    app.stream("in", key=str, value=int).map(classify).count("counts").to("out")
+    with app.test() as world:
+        for seconds in (0, 100):
+            world.send("in", seconds, key="a")
+        assert (values(world), calls) == ([1, 2], [0, 100])
+    assert "for a call of map classify" in caplog.text
+
+
+def test_a_call_that_awaits_a_cancelled_task_fails_like_any_other() -> None:
+    async def wait(number: int) -> int:
+        task = asyncio.create_task(asyncio.sleep(1, number))
+        if number == 1:
+            task.cancel()
+        return await task
+
+    app = App("cancelled", on_error="skip")
+    app.stream("in", key=str, value=int).map(wait, name="wait").to("out")
+    with app.test() as world:
+        for number in range(3):
+            world.send("in", number, key="a")
+        assert (values(world), world.dropped) == ([0, 2], {("wait", "skipped"): 1})
+
+
+def test_an_unreadable_store_behind_a_call_stops_the_worker() -> None:
+    async def same(number: int) -> int:
+        return number
+
+    app = App("unreadable")
+    app.stream("in", key=str, value=int).map(same).count("counts").to("out")
+    with app.test() as world:
+        world.send("unreadable-counts-changelog", b"no number", key="a")
+        world.crash()
+        world.send("in", 1, key="a")
+        with pytest.raises(StepFailed, match="StoreUnreadable"):
+            world.read("out")
+
+
+# --- dropped records -------------------------------------------------------------------------------------------------
+
+
+def test_dropped_records_are_counted_by_step_and_reason_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    app = App("drops")
+    numbers = app.stream("in", key=str, value=int).map(lambda number: 1 // number, name="invert", on_error="skip")
+    numbers.window(tumbling("1m")).count("counts")
+    with app.test() as world, caplog.at_level(logging.WARNING):
+        world.send("in", 1, key="a")
+        for _ in range(3):
+            world.send("in", 0, key="a")
+            world.send("in", 1)
+            world.send("in", 1, key="a", timestamp_ms=YESTERDAY)
+        assert world.dropped == {("invert", "skipped"): 3, ("counts", "no_key"): 3, ("counts", "late"): 3}
+        page = Figures("drops", world._engine, lambda: 0).page().decode()
+    assert 'ottla_streams_dropped_total{app="drops",reason="late",step="counts"} 3.0' in page
+    assert sorted(message.partition(":")[0] for message in caplog.messages if "dropped" in message) == [
+        "counts dropped the record in-0 at offset 2",
+        "counts dropped the record in-0 at offset 3",
+        "invert dropped the record in-0 at offset 1",
+    ]
