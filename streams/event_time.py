@@ -101,16 +101,18 @@ class PartitionTime:
         self._context = context
         self._partners = context.partners.get(topic, ())
         self._saved = saved
-        self._keys = f"newest of {name}", f"live of {name}"
+        self._keys = f"newest of {name}", f"live of {name}", f"arrival of {name}"
         self._newest = Newest(saved.get(self._keys[0], NEVER), bool(saved.get(self._keys[1])))
         self.time_ms = max(NEVER, self._newest.time_ms - disorder_ms)
-        self._idle_from_ms = now_ms + context.policy.idle_ms
+        self._idle_from_ms = saved.get(self._keys[2], now_ms) + context.policy.idle_ms
+        self._is_new = True
         self._at_end_ms = now_ms - FAILOVER_MS  # when the partition was last seen at its end; later records came since
         if self._newest.time_ms != NEVER:
             context.progress.note(topic, self._newest)
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
         """Return the watermark at each of these further records, and how many of them are too far ahead to count."""
+        self._saved[self._keys[2]] = now_ms
         self._idle_from_ms = now_ms + self._context.policy.idle_ms
         largest, ahead, disorder_ms = max(times), 0, self._disorder_ms
         if largest > now_ms + AHEAD_MS:
@@ -128,15 +130,15 @@ class PartitionTime:
         """A live partition stays live while the worker lags, unless the record cannot have arrived in time."""
         arrived_ms = self._at_end_ms if self._newest.is_live else now_ms
         self._newest = Newest(time_ms, arrived_ms - time_ms <= self._disorder_ms + MARGIN_MS)
-        self._saved.update(zip(self._keys, map(int, self._newest), strict=True))
+        self._saved.update(zip(self._keys[:2], map(int, self._newest), strict=True))
         self._context.progress.note(self._topic, self._newest)
 
     def seen_at_end(self, now_ms: int) -> None:
         """Note that all records of the partition are handled. The watermark moves on if it is idle."""
         policy = self._context.policy
-        if self._context.is_watched and now_ms - self._at_end_ms > STALL_MS:
+        if self._context.is_watched and not self._is_new and now_ms - self._at_end_ms > STALL_MS:
             self._idle_from_ms = max(self._idle_from_ms, now_ms + min(policy.idle_ms, MARGIN_MS))
-        self._at_end_ms = now_ms
+        self._at_end_ms, self._is_new = now_ms, False
         if now_ms >= self._idle_from_ms:
             self.time_ms = max(self.time_ms, self._idle_time_ms(now_ms) - self._disorder_ms)
 

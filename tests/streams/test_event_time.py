@@ -60,8 +60,9 @@ def test_a_live_topic_follows_the_clock_less_its_disorder() -> None:
         world.send("in", 1, key="a", timestamp_ms=BEGAN_MS - 5 * MINUTE + 1)
         world.advance("1m")
         assert values(world) == []
-        world.crash()
-        world.advance("15s")
+        for _ in range(5):  # a restart does not begin the silence anew
+            world.crash()
+            world.advance("3s")
         assert (values(world), world.dropped) == ([2], {})
 
 
