@@ -97,9 +97,8 @@ async def main(count: int, servers: str) -> None:
     async with ottla.connect(servers) as client, client.producer(key=int) as producer:
         for event in generate(count, round(time.time() * 1000)):
             await asyncio.sleep(event.time_ms / 1000 - time.time())
-            await producer.send(
-                event.topic, msgspec.json.encode(event.value), key=event.key, timestamp_ms=event.time_ms
-            )
+            value = msgspec.json.encode(event.value)
+            producer.send_nowait(event.topic, value, key=event.key, timestamp_ms=event.time_ms)
 
 
 if __name__ == "__main__":

@@ -259,7 +259,7 @@ def test_the_largest_keys_of_each_window_are_ranked():
         ranks.map(lambda pairs: " ".join(f"{key}{value['total'] + 0}" for key, value in pairs)).to(name)
     with app.test(partitions=3) as world:
         for time, key, value in ((0, "d", 2), (1, "c", 5), (2, "b", 2), (3, "a", 1), (1_000, "a", 9)):
-            world.send("in", value, key=key, timestamp_ms=BEGAN_MS + time)
+            world.send("in", value, key=key, timestamp_ms=BEGAN_MS + time, partition="dcba".index(key) % 3)
         world.crash()
         world.advance("5m")
         assert world.read("two") == [("all", "c5 b2"), ("all", "a10 c5"), ("all", "a9")]
