@@ -139,7 +139,7 @@ class Counted(NamedTuple):
         return f"windows of {self.records} records"
 
 
-Kind = Fixed | Calendar | Until | Session | Sliding | Counted
+Kind = Fixed | Session | Sliding | Counted | Calendar | Until
 
 
 def tumbling(

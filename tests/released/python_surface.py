@@ -42,6 +42,7 @@ NOT_FOR_PROGRAMS = {
 """Members that only the SDK itself and the nodes use, and that the documentation does not mention."""
 OF_THE_ENGINES = {
     *("answers", "attach", "changed_bytes", "choose", "commit", "committed", "graph", "has_files", "idle_ms"),
+    *("end_of", "starts_of"),
     *("is_changed", "is_transactional", "load", "node", "of", "packed", "prefetch", "resources", "roll_back"),
     *("schedules", "spec", "specs", "types", "unpacked", "view"),
 }

@@ -175,12 +175,12 @@ def test_the_last_window_of_a_quiet_topic_ends_after_its_end_grace_and_idle() ->
         assert world.read("out") == [("a", 1)]
 
 
-def test_session_ends_are_exclusive() -> None:
+def test_a_session_ends_only_after_more_than_its_gap() -> None:
     app = App("sessions")
     app.stream("in", key=str, value=int).window(session(gap="10s")).count("visits").final().to("out")
     with app.test() as world:
-        for second in (0, 10, 19):
-            world.send("in", 1, key="a", timestamp_ms=BEGAN_MS + second * 1000)
+        for time_ms in (0, 10_001, 20_001):
+            world.send("in", 1, key="a", timestamp_ms=BEGAN_MS + time_ms)
         world.advance("2m")
         assert world.read("out") == [("a", 1), ("a", 2)]
 

@@ -71,7 +71,7 @@ async def test_windows_and_timers_are_shown_by_any_worker(servers: LocalCluster,
                     assert spans(await get(f"windows/views/home?from={T + MINUTE}&to={T + 5 * MINUTE}")) == [(1, 2, 1)]
                     assert await get("windows/views/home?at=-5m") == await get("windows/views/nobody") == []
                     assert spans(await get("windows/trend/home")) == [(4, 6, 1), (5, 7, 1)], "the others are over"
-                    assert spans(await get(f"windows/visits/home?at={T}")) == [(0, 1, 2)]
+                    assert spans(await get(f"windows/visits/home?at={T}")) == [(0, 2, 3)]
                     assert [one["value"] for one in await get(f"windows/last/home?at={T + MINUTE + 5}")] == [3]
                     assert [one["value"] for one in await get("windows/tens/home")] == [4]
                     remind, other = sorted(await get("timers/baskets/home"), key=lambda timer: str(timer["wall"]))
