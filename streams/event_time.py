@@ -30,6 +30,12 @@ STALL_MS = 5_000
 """A partition that could not be watched for so long may have records that the worker does not know of yet."""
 
 
+def not_ahead(times: Sequence[int], now_ms: int) -> Sequence[int]:
+    """Return the times with NEVER in place of those that are too far ahead of the wall clock."""
+    limit_ms = now_ms + AHEAD_MS
+    return times if max(times) <= limit_ms else [NEVER if time > limit_ms else time for time in times]
+
+
 class IdlePolicy(NamedTuple):
     """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is set if the program gave that."""
 
@@ -103,12 +109,14 @@ class PartitionTime:
         self._saved = saved
         self._keys = f"newest of {name}", f"live of {name}", f"arrival of {name}"
         self._newest = Newest(saved.get(self._keys[0], NEVER), bool(saved.get(self._keys[1])))
+        self._is_topic_live = saved.get(self._keys[1]) == 2
+        self._history_ms = NEVER  # when the last record of history came
         self.time_ms = max(NEVER, self._newest.time_ms - disorder_ms)
         self._idle_from_ms = saved.get(self._keys[2], now_ms) + context.policy.idle_ms
         self._is_new = True
         self._at_end_ms = now_ms - FAILOVER_MS  # when the partition was last seen at its end; later records came since
         if self._newest.time_ms != NEVER:
-            context.progress.note(topic, self._newest)
+            context.progress.note(topic, Newest(self._newest.time_ms, self._is_topic_live))
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
         """Return the watermark at each of these further records, and how many of them are too far ahead to count."""
@@ -116,22 +124,28 @@ class PartitionTime:
         self._idle_from_ms = now_ms + self._context.policy.idle_ms
         largest, ahead, disorder_ms = max(times), 0, self._disorder_ms
         if largest > now_ms + AHEAD_MS:
-            ahead = sum(time > now_ms + AHEAD_MS for time in times)
-            times = [NEVER if time > now_ms + AHEAD_MS else time for time in times]
+            ahead, times = sum(time > now_ms + AHEAD_MS for time in times), not_ahead(times, now_ms)
             largest = max(times)
         if largest > self._newest.time_ms:
-            self._note_newest(largest, now_ms)
+            self._note_newest(times, largest, now_ms)
         running = islice(accumulate(times, max, initial=self.time_ms + disorder_ms), 1, None)
         watermarks = [time - disorder_ms for time in running] if disorder_ms else list(running)
         self.time_ms = watermarks[-1]
         return watermarks, ahead
 
-    def _note_newest(self, time_ms: int, now_ms: int) -> None:
-        """A live partition stays live while the worker lags, unless the record cannot have arrived in time."""
-        arrived_ms = self._at_end_ms if self._newest.is_live else now_ms
-        self._newest = Newest(time_ms, arrived_ms - time_ms <= self._disorder_ms + MARGIN_MS)
-        self._saved.update(zip(self._keys[:2], map(int, self._newest), strict=True))
-        self._context.progress.note(self._topic, self._newest)
+    def _note_newest(self, times: Sequence[int], time_ms: int, now_ms: int) -> None:
+        """Note records of which the newest, at ``time_ms``, is newer than all before.
+
+        A live partition stays live while the worker lags, unless the record cannot have arrived in time. A backfill
+        that reaches the present says nothing of other partitions, so the topic is only live if live records go on.
+        """
+        oldest_live_ms = (self._at_end_ms if self._newest.is_live else now_ms) - self._disorder_ms - MARGIN_MS
+        if not self._is_topic_live and any(self._newest.time_ms < time < oldest_live_ms for time in times):
+            self._history_ms = now_ms
+        self._newest = Newest(time_ms, time_ms >= oldest_live_ms)
+        self._is_topic_live = self._newest.is_live and (self._is_topic_live or now_ms - self._history_ms > MARGIN_MS)
+        self._saved.update(zip(self._keys[:2], (time_ms, self._newest.is_live + self._is_topic_live), strict=True))
+        self._context.progress.note(self._topic, Newest(time_ms, self._is_topic_live))
 
     def seen_at_end(self, now_ms: int) -> None:
         """Note that all records of the partition are handled. The watermark moves on if it is idle."""
@@ -155,7 +169,7 @@ class PartitionTime:
             progress.warned.add(self._topic)
             log.warning(
                 "%s is idle, and its newest records are not live, so event time stands still: the last windows stay "
-                "open and timers wait. They go on with newer records in each partition, or with a live one. To close "
+                "open and timers wait. They go on with newer records in each partition. To close "
                 'them by the wall clock, give App(idle="10s"); history that comes after such a pause is then late.',
                 self._topic,
             )

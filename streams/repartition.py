@@ -4,7 +4,7 @@ Each task before the topic is a channel, named by its unit and partition number.
 partition, behind its records:
 
     ottla.streams.time   "CHANNEL WATERMARK", as text
-    ottla.streams.state  | complete: i64 | wall clock: i64 | has sent records since its last mark: u8 |
+    ottla.streams.state  | complete: i64 | pending: i64 | wall clock: i64 | has sent records since its last mark: u8 |
 
 If the order of records matters behind the topic, each has a first header, which no step sees:
 
@@ -20,8 +20,9 @@ from .event_time import NEVER
 from .rows import Headers
 
 MARK, STATE, ORDER = "ottla.streams.time", "ottla.streams.state", "ottla.streams.order"
-MARK_STATE = struct.Struct(">qq?")
+MARK_STATE = struct.Struct(">qqq?")
 ORDER_TIMES = struct.Struct(">qqq")
+NONE_PENDING = 1 << 62
 IDLE = 1 << 62
 """The watermark with which older releases let the next task follow its own clock. It tells nothing of the input."""
 
@@ -30,11 +31,13 @@ class Mark(NamedTuple):
     """The progress of one channel at ``now_ms`` by the wall clock.
 
     It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock.
+    The exception are those of open windows, timers and expiries, which have no time before ``pending_ms``.
     """
 
     channel: str
     time_ms: int
     complete_ms: int
+    pending_ms: int
     now_ms: int
     has_sent: bool
 
@@ -48,7 +51,8 @@ def read_mark(headers: Headers) -> Mark:
     """Return the mark in headers that begin with MARK. Those of older releases have no state."""
     channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
     state = dict(headers).get(STATE)
-    return Mark(channel, known_watermark(int(time)), *(MARK_STATE.unpack_from(state) if state else (NEVER, 0, False)))
+    fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)
+    return Mark(channel, known_watermark(int(time)), *fields)
 
 
 def known_watermark(time_ms: int) -> int:

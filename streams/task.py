@@ -27,6 +27,7 @@ class Task:
         for sources in self._entries.values():
             for source in sources:
                 source.timed = list(dict.fromkeys(_timed_steps(source, is_direct=True)))
+        self._timed = [step for step in self._steps if step.follows_watermark]
         self._next: int | None = None
         self.committed: int | None = None
 
@@ -58,6 +59,21 @@ class Task:
         """Note the watermark of a repartition topic."""
         for step in self._entries[topic]:
             step.advance(step, time_ms)
+
+    def advance_before(self, topic: str, next_ms: int, until_ms: int) -> None:
+        """Move the watermark of an input towards that of its next record, which has the time ``next_ms``."""
+        if len(sources := self._entries[topic]) == 1:  # others might have other times
+            sources[0].advance(sources[0], min(until_ms, next_ms - sources[0].given.disorder_ms))
+
+    @property
+    def due_time_ms(self) -> int | None:
+        """The first watermark at which a step will pass on rows, or None."""
+        return min((due_ms for step in self._timed if (due_ms := step.due_time_ms) is not None), default=None)
+
+    def pending_ms(self, topic: str) -> int | None:
+        """Return the earliest time of a row that a window, timer or expiry will send to a topic without new input."""
+        times = (step.next_result_ms(output) for step, output in _edges_before(self._steps, topic))
+        return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
     def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
         """Move the watermarks of the inputs that are idle."""
@@ -119,6 +135,15 @@ def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
         yield step
     for output in step.outputs:
         yield from _timed_steps(output, is_direct=step.is_direct and not step.follows_watermark)
+
+
+def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Step]]:
+    """Yield each step with each of its outputs that leads to a topic."""
+
+    def leads_there(step: Step) -> bool:
+        return step.topic == topic if isinstance(step, SendStep) else any(map(leads_there, step.outputs))
+
+    return ((step, output) for step in steps for output in step.outputs if leads_there(output))
 
 
 def _meet_again(sources: Sequence[SourceStep]) -> bool:

@@ -128,6 +128,7 @@ class FetchExchange:
         stable = result.last_stable_offset if self._options.committed else None
         if stable is not None or result.high_watermark is not None:
             partition.high_watermark = result.high_watermark if stable is None else stable
+            partition.is_unstable = stable is not None and stable < (result.high_watermark or 0)
         if (result.error or result.diverging is not None) and self._gave_up(partition, source.broker):
             self._cluster.hint(*partition.target, result.leader, result.leader_epoch)
         elif result.preferred_read_replica is not None:

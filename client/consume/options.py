@@ -139,6 +139,7 @@ class Partition:
         "handout",
         "held",
         "high_watermark",
+        "is_unstable",
         "key",
         "last_epoch",
         "lookup",
@@ -163,6 +164,7 @@ class Partition:
         self.start = start
         # From the last response. For readers of committed records it is the last stable offset.
         self.high_watermark: Offset | None = None
+        self.is_unstable = False  # whether an open transaction hides records behind that
         self.lookup: str | None = start if isinstance(start, str) else None
         self._position: Offset | None = None if isinstance(start, str) else Offset(start)
         self.restart_at = self._position  # where to read again if the user's transaction is aborted

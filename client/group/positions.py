@@ -133,6 +133,11 @@ class GroupPlaces(ABC):
 
 
 def is_at_end(consumer: GroupPlaces, topic: str, partition: int) -> bool:
-    """Return whether a group consumer has handed out all records of a partition, and its last fetch has not failed."""
+    """Return whether a group consumer has handed out all records of a partition.
+
+    That is not so if its last fetch has failed, or an open transaction hides records.
+    """
     found = consumer._fetcher.partitions.get(TopicPartition(topic, partition))
-    return found is not None and not found.failures and found.lag(consumer._position(found)) == 0
+    if found is None or found.failures or found.is_unstable:
+        return False
+    return found.lag(consumer._position(found)) == 0

@@ -130,6 +130,10 @@ class ExpiringTableStep(TableStep):
         """See Step.due_time_ms."""
         return self._expiry.due_time_ms
 
+    def next_result_ms(self, output: Step) -> int | None:
+        """See Step.next_result_ms."""
+        return self._expiry.due_time_ms
+
     def next_due_ms(self, time_ms: int) -> int:
         """See Step.next_due_ms."""
         return self._expiry.next_due_ms(time_ms)

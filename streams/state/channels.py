@@ -18,8 +18,8 @@ from typing import Any
 
 import msgspec
 
-from ..event_time import NEVER
-from ..repartition import MARK, ORDER, ORDER_TIMES, Mark, channel_of, known_watermark, read_mark
+from ..event_time import AHEAD_MS, NEVER
+from ..repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, Mark, channel_of, known_watermark, read_mark
 from ..rows import Batch
 from ..steps.topic_limits import with_event_times
 from .store import Store
@@ -51,13 +51,13 @@ class Chunk:
 class Channel:
     """The records of one task before the topic that wait, and its progress behind them. See ``Mark``."""
 
-    __slots__ = ("chunks", "complete_ms", "name", "rank", "time_ms")
+    __slots__ = ("chunks", "complete_ms", "name", "pending_ms", "rank", "time_ms")
 
     def __init__(self, name: str, rank: int, time_ms: int) -> None:
         self.name = name
         self.rank = rank
         self.time_ms = time_ms
-        self.complete_ms = NEVER
+        self.complete_ms, self.pending_ms = NEVER, NONE_PENDING
         self.chunks: deque[Chunk] = deque()
 
     @property
@@ -88,6 +88,7 @@ class Channels:
     ) -> None:
         self.topic = topic
         self._counts = senders
+        self.has_one_unit = len(senders) == 1
         self._saved = saved
         self._store = store
         self._by_name: dict[str, Channel] = {}
@@ -142,6 +143,7 @@ class Channels:
         """Put records into their channels. Returns whether a mark says that its task has sent records."""
         found: dict[bytes, tuple[Channel, list[Row]]] = {}  # since the last mark of each channel
         has_sent, size, unpack, before_ms = False, ORDER_TIMES.size, ORDER_TIMES.unpack_from, self.watermark_ms
+        sane_max_ms = read_ms + AHEAD_MS
         for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
             kind, data = headers[0] if headers else ("", b"")
             if kind == MARK:
@@ -161,9 +163,10 @@ class Channels:
             channel, rows = known
             # A sender without stores forgets its watermark at a restart, so that of the channel counts, too.
             watermark = channel.time_ms = watermark if watermark > channel.time_ms else channel.time_ms
-            order = time if not rows or time > rows[-1][KEY] else rows[-1][KEY]
+            sane = time if time <= sane_max_ms else NEVER  # otherwise the records behind it would wait
+            order = sane if not rows or sane > rows[-1][KEY] else rows[-1][KEY]
             own = own if own > watermark else watermark
-            written = written if written > time else time
+            written = written if sane < written <= sane_max_ms else sane
             rows.append((order, channel.rank, offset, time, key, value, headers, watermark, own, written))
         for channel, _ in found.values():
             self._save_time(channel)
@@ -172,7 +175,7 @@ class Channels:
     def _note_mark(self, mark: Mark) -> None:
         channel = self._channel(mark.channel)
         channel.time_ms = max(channel.time_ms, mark.time_ms)
-        channel.complete_ms = mark.complete_ms
+        channel.complete_ms, channel.pending_ms = mark.complete_ms, mark.pending_ms
         self._save_time(channel)
 
     def _save_time(self, channel: Channel) -> None:

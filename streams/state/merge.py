@@ -6,7 +6,7 @@ within an input always stays. An input without a record here may still have an e
 
 * for a partition, until it is read to its end;
 * for a channel, until its watermark has passed them, or a mark says that it has sent the results of all input that was
-  written before them, by the wall clock.
+  written before them, by the wall clock. They still wait for the earlier results of its open windows and timers.
 
 So the order depends only on the records, unless one is written after later ones of other inputs have been handled.
 
@@ -21,7 +21,8 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, islice
 from typing import NamedTuple
 
-from ..event_time import NEVER, InputProgress
+from ..event_time import NEVER, InputProgress, not_ahead
+from ..repartition import NONE_PENDING
 from ..rows import Batch, TimedBatch
 from ..task import Task
 from .channels import KEY, OFFSET, RANK, WATERMARK, WRITTEN, Channels, Row, by_key
@@ -77,6 +78,9 @@ class Merge:
         self._is_single = len(self._ranks) == 1 and not self._ranks.keys() & task.graph.ordered
         self._cyclic = task.graph.cyclic.intersection(channels)
         self._tables = {topic for topic in self._plain if topic in task.graph.tables and not task.has_own_times(topic)}
+        # Records wait for the open windows of other tasks only among equals. A stream would otherwise wait for a grace.
+        only = next(iter(channels.values())) if channels and len(self._ranks) == 1 and not self._is_single else None
+        self._sorted = only if only is not None and only.has_one_unit else None
         self._last_topic = ""
         self._complete_ms = NEVER
 
@@ -89,19 +93,30 @@ class Merge:
 
     @property
     def waits_for_marks(self) -> bool:
-        """Whether records wait for a task before a repartition topic."""
-        return bool(self._channels) and isinstance(self._next(), str)
+        """Whether records wait for a task before a repartition topic to say how far it has come."""
+        return bool(self._channels) and isinstance(self._next(), str) and not self._waits_for_results()
 
-    def complete_ms(self, now_ms: int) -> int:
-        """Return the time of the wall clock up to which the task has handled all input. See ``Mark``."""
-        times = [now_ms]
+    def _waits_for_results(self) -> bool:
+        """Whether the tasks before this one have handled their input, but have earlier results to come."""
+        if self._sorted is None or not (heads := self._heads()):
+            return False
+        arrived_ms = max(head.arrived_ms for head in heads)
+        return all(each.chunks or each.complete_ms >= arrived_ms for each in self._sorted.active)
+
+    def progress(self, now_ms: int) -> tuple[int, int]:
+        """Return ``complete_ms`` and ``pending_ms`` for the task's marks, as far as they follow from its input."""
+        is_held = isinstance(self._next(), str) and self._waits_for_results()
+        times, pending = [now_ms], [NONE_PENDING]
         for topic in self._plain:
             times.append(NEVER if self._inbox.queues[topic] or self._may_have_more(topic) else now_ms)
         for topic in self._channels.keys() - self._cyclic:
-            times += [NEVER if each.chunks else each.complete_ms for each in self._channels[topic].active]
+            for each in self._channels[topic].active:
+                times.append((now_ms if is_held else NEVER) if each.chunks else each.complete_ms)
+                if self._sorted is not None:
+                    pending.append(min(each.head[KEY], each.pending_ms) if each.chunks else each.pending_ms)
         if min(times) != NEVER:
             self._complete_ms = min(times)
-        return self._complete_ms
+        return self._complete_ms, min(pending)
 
     def handle(self, records_max: int) -> int:
         """Feed the task up to so many records. Returns how many it has read or got."""
@@ -111,9 +126,13 @@ class Merge:
                 if turn.topic != self._last_topic and task.is_busy:
                     break  # the records would overtake those that are in an asynchronous step
                 self._last_topic = turn.topic
+                if len(self._ranks) > 1:
+                    turn = self._before_due(turn)
             count += self._take_turn(turn, records_max - count)
             if task.is_full:
                 break
+        if count:
+            self._advance_all()
         return count
 
     def save(self) -> None:
@@ -156,9 +175,11 @@ class Merge:
 
     def _with_keys(self, unread: Unread) -> Unread:
         if not unread.keys:
-            stamps, times = unread.batch.times, self._task.event_times(unread.batch)
-            unread.keys = list(accumulate(times, max))
-            unread.written = unread.keys if times is stamps else list(accumulate(map(max, times, stamps), max))
+            stamps = not_ahead(unread.batch.times, unread.read_ms)
+            unread.keys = unread.written = list(accumulate(stamps, max))
+            if self._task.has_own_times(unread.batch.topic):
+                unread.keys = list(accumulate(not_ahead(self._task.event_times(unread.batch), unread.read_ms), max))
+                unread.written = list(map(max, unread.keys, unread.written))
         return unread
 
     def _limit(self, heads: Sequence[_Head]) -> tuple[Position, str]:
@@ -170,8 +191,12 @@ class Merge:
                     return (-LAST[0], 0, 0), topic  # what it has is read first
                 continue
             for channel in channels.active:
-                if not channel.chunks and channel.complete_ms < arrived_ms:
+                if channel.chunks:
+                    continue
+                if channel.complete_ms < arrived_ms:
                     found = min(found, ((channel.time_ms, self._ranks[topic], channel.rank), topic))
+                elif channels is self._sorted:
+                    found = min(found, ((max(channel.time_ms, channel.pending_ms), 0, channel.rank), topic))
         return found
 
     def _turn_among(self, heads: Sequence[_Head], limit: Position) -> _Turn | None:
@@ -206,8 +231,35 @@ class Merge:
         else:
             batch = self._merged(channels, turn, records_max)
             self._task.feed(batch)
-        self._task.advance(topic, channels.watermark_ms)
+        others = [head.position[0] for head in self._heads() if head.topic != topic] if len(self._ranks) > 1 else []
+        self._task.advance(topic, min([channels.watermark_ms, *others]))
         return len(batch.offsets)
+
+    def _before_due(self, turn: _Turn) -> _Turn:
+        """Do what the other topics make due before the first record of a turn, and end it before the next such time.
+
+        Their next records tell how far their watermarks will come. So the result of a window finds a table as it was
+        at the window's end, even if the record that closes the window is much later.
+        """
+        task = self._task
+        if task.due_time_ms is None:
+            return turn
+        heads = self._heads()
+        time_ms = next(head.position[0] for head in heads if head.topic == turn.topic)
+        for head in heads:
+            if head.topic != turn.topic and head.topic not in self._channels:
+                task.advance_before(head.topic, head.position[0], time_ms)
+        for topic, channels in self._channels.items():
+            if topic != turn.topic:
+                task.advance(topic, min(channels.watermark_ms, time_ms))
+        due_ms = task.due_time_ms
+        return turn if due_ms is None or due_ms <= time_ms else turn._replace(bound=min(turn.bound, (due_ms, -1, 0)))
+
+    def _advance_all(self) -> None:
+        """Pass on the watermarks that have waited for records of other topics."""
+        if len(self._ranks) > 1 and self._channels and not self._heads():
+            for topic, channels in self._channels.items():
+                self._task.advance(topic, channels.watermark_ms)
 
     def _plain_count(self, turn: _Turn) -> int:
         """Return how many records of a partition's first batch have their turn."""

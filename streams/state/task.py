@@ -171,7 +171,10 @@ class StateTask:
         parts = self._parts
         for topic, time_ms in parts.marks.items():
             if self._marks.get(topic) != time_ms or (are_wanted and topic in parts.ordered):
-                mark = Mark(parts.channel, time_ms, self.merge.complete_ms(now_ms), now_ms, topic in parts.sent)
+                complete_ms, pending_ms = self.merge.progress(now_ms)
+                if topic in parts.ordered and (own_ms := self.steps.pending_ms(topic)) is not None:
+                    pending_ms = min(pending_ms, own_ms)
+                mark = Mark(parts.channel, time_ms, complete_ms, pending_ms, now_ms, topic in parts.sent)
                 rows = made_rows(topic, [None], [None], [now_ms], [mark.headers])
                 for number in range(partitions[topic]):
                     outputs.send(topic, rows, rows, number)

@@ -19,7 +19,7 @@ from ..event_time import NEVER
 from ..rows import Record, Rows, TimedBatch, Timer, made_rows
 from ..steps.operations import PROCESS, Function
 from ..steps.plain import PlainStep
-from ..steps.step import TaskParts
+from ..steps.step import Step, TaskParts
 from ..values import copied
 from .grouped import ALWAYS
 from .store import Store, StoreSpec
@@ -139,6 +139,13 @@ class TimedProcess(PlainStep):
     def due_time_ms(self) -> int | None:
         """See Step.due_time_ms."""
         return self._due[EVENT][0].due_ms if self._due[EVENT] else None
+
+    def next_result_ms(self, output: Step) -> int | None:
+        """See Step.next_result_ms."""
+        heap = self._due[EVENT]
+        while heap and self._timers.get(heap[0].key, (None,))[0] != heap[0].due_ms:
+            heappop(heap)
+        return self.due_time_ms
 
     @property
     def due_ms(self) -> int | None:

@@ -167,6 +167,10 @@ class Step(ABC):
         """The watermark at which ``on_time`` will next pass on rows, or None."""
         return None
 
+    def next_result_ms(self, output: "Step") -> int | None:
+        """Return at most the time of the first row that ``on_time`` will give to an output, or None."""
+        return None
+
     @property
     def follows_watermark(self) -> bool:
         """Whether it matters at which watermark the step gets a row."""

@@ -22,7 +22,7 @@ from ..state.folds import Fold
 from ..state.store import Store, StoreSpec
 from ..steps.operations import MAP
 from ..steps.plain import PlainStep
-from ..steps.step import TaskParts
+from ..steps.step import Step, TaskParts
 from ..values import copied_all
 from .codecs import key_order
 from .kinds import Counted, Kind
@@ -210,6 +210,11 @@ class WindowStep(PlainStep):
         """See Step.due_time_ms."""
         end_ms = self._next_end_ms
         return None if end_ms is None else end_ms + self._grace_ms
+
+    def next_result_ms(self, output: Step) -> int | None:
+        """See Step.next_result_ms."""
+        end_ms = self._next_end_ms
+        return end_ms - 1 if end_ms is not None and output in self._ports.final else None
 
     @property
     def _next_end_ms(self) -> int | None:

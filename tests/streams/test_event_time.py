@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError, TransactionAborted
-from ottla.streams import App, Collect, Record, StepFailed, Store, tumbling
+from ottla.streams import App, Collect, Last, Record, StepFailed, Store, tumbling
 from ottla.streams.event_time import NEVER, IdlePolicy, InputProgress, PartitionTime, TimeContext
 from ottla.streams.figures import Figures
 from ottla.streams.repartition import IDLE, MARK
@@ -143,6 +143,17 @@ def test_a_worker_that_was_blocked_does_not_take_its_input_for_idle() -> None:
     assert watched(BEGAN_MS).seen([BEGAN_MS + DAY, 5], BEGAN_MS) == ([NEVER, 5], 1)
 
 
+def test_a_backfill_of_one_partition_up_to_the_present_does_not_make_the_others_live() -> None:
+    with minutes(rekeyed=True).test(partitions=2) as world:
+        for partition in range(2):
+            for minute in range(-9, 1):
+                world.send("in", 1, key="a", timestamp_ms=BEGAN_MS + minute * MINUTE, partition=partition)
+            world.advance("1m")
+        world.send("in", 1, key="a", partition=0)
+        world.advance("2m")
+        assert (values(world), world.dropped) == ([2] * 10 + [1], {})
+
+
 # --- order -----------------------------------------------------------------------------------------------------------
 
 
@@ -213,6 +224,47 @@ def test_history_with_its_own_times_finds_a_table_as_it_was_when_the_record_was_
             world.send("names", name, key="ann", timestamp_ms=BEGAN_MS - 100 + 10 * number)
             world.send("in", YESTERDAY + number, key="ann", timestamp_ms=BEGAN_MS - 95 + 10 * number)
         assert values(world) == ["Ann", "Anna", "Anne"]
+
+
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_the_result_of_a_window_finds_a_table_as_it_was_at_the_end_of_the_window(rekeyed: bool) -> None:
+    app = App("replay")
+    stream = app.stream("in", key=str, value=int)
+    counts = (stream.key_by(lambda _: "a", key=str) if rekeyed else stream).window(tumbling("1m")).count("n").final()
+    counts.join(app.table("minutes", key=str, value=float), lambda _, minute: minute).to("out")
+    with app.test() as world:
+        for minute in (0.0, 0.5, 30.0, 60.0):
+            world.send("minutes", minute, key="a", timestamp_ms=YESTERDAY + int(minute * MINUTE))
+        for minute in (0, 61):
+            world.send("in", 1, key="a", timestamp_ms=YESTERDAY + minute * MINUTE)
+        assert values(world) == [0.5]
+
+
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_a_time_far_ahead_does_not_reorder_the_records_behind_it(rekeyed: bool) -> None:
+    app = App("ahead")
+    stream = app.stream("in", key=str, value=int, time=lambda at_ms: at_ms)
+    stream = stream.key_by(lambda _: "a", key=str) if rekeyed else stream
+    stream.join(app.table("numbers", key=str, value=int), lambda _, number: number, name="found").to("out")
+    with app.test() as world:
+        for number in range(5):
+            at_ms = YESTERDAY + number * MINUTE
+            world.send("numbers", number, key="a", timestamp_ms=at_ms)
+            world.send("in", BEGAN_MS + 999 * DAY if number == 1 else at_ms, key="a", timestamp_ms=at_ms)
+        assert values(world) == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_results_wait_for_the_earlier_windows_of_other_partitions(workers: int) -> None:
+    app = App("windows")
+    firsts = app.stream("in", key=str, value=int).window(tumbling("1m")).reduce("firsts", min, value=int).final()
+    collected = firsts.key_by(lambda _: "a", key=str).agg("all", minutes=Collect())
+    collected.key_by(lambda _: "b", key=str).agg("last", row=Last()).to("out")
+    with app.test(partitions=2, workers=workers) as world:
+        for partition, minute in ((1, 1), (0, 2), (0, 3), (1, 3)):
+            world.send("in", minute, key=f"k{partition}", timestamp_ms=YESTERDAY + minute * MINUTE, partition=partition)
+            world.advance("1s")
+        assert values(world)[-1] == {"row": {"minutes": [1, 2]}}
 
 
 def test_a_table_does_not_overtake_records_that_are_in_an_asynchronous_step() -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import ottla.client as ottla
+from ottla.client.group.positions import is_at_end
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, worker
 from ottla.streams.state.changelog import ClusterChangelogs
@@ -89,3 +90,18 @@ async def test_a_function_that_blocks_for_longer_than_a_session_costs_no_partiti
         assert (await client.admin.describe_group("blocking")).members == before
         await stopped(running)
     assert handled == [0, 1, 2], "nothing was handled twice"
+
+
+@limited
+async def test_a_partition_with_an_open_transaction_is_not_at_its_end(servers: LocalCluster) -> None:
+    """Otherwise it would be idle, and the records that the transaction hides would come late."""
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await producer.send("hidden", b"1")
+        async with client.consumer("hidden", group="hidden", start="earliest") as consumer:
+            await anext(aiter(consumer))
+            assert is_at_end(consumer, "hidden", 0)
+            async with client.transaction("hider") as transaction:
+                await transaction.send("hidden", b"2")
+                while is_at_end(consumer, "hidden", 0):
+                    await asyncio.sleep(0.05)
+                assert list(consumer.lag().values()) == [0]
