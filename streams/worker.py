@@ -26,7 +26,7 @@ from .queries.others import OtherWorkers
 from .queries.routes import store_routes
 from .roster.announcing import Announcer
 from .roster.describing import Description
-from .roster.programs import program_of
+from .roster.programs import program_of, until_no_older_format
 from .roster.reading import Roster
 from .rows import Place
 from .schedules import run_beside, run_together
@@ -153,6 +153,7 @@ class Worker:
                 partial(self._roster.news, with_times=not app.idle_policy.wall_clock),
             )
             run_beside(self._announcer.run(), opened)
+            await until_no_older_format(client, app.graph)
             first = app.graph.topics[0], 0
             regular = [schedule.run(wall_clock_ms, lambda: first in consumer.assignment) for schedule in app.schedules]
             async with kept_alive(self._servers, consumer, SESSION_S), consumer:

@@ -9,7 +9,7 @@ from ottla.client import GroupConsumer
 from ..engine import Engine
 from ..graph import Graph
 from ..state.engine import StateEngine
-from .entries import LOADING, RUNNING, STANDBY, TaskEntry, WorkerEntry, reachable, this_network
+from .entries import FORMAT, LOADING, RUNNING, STANDBY, TaskEntry, WorkerEntry, reachable, this_network
 from .programs import program_of
 
 
@@ -44,6 +44,7 @@ class Description:
             tuple(tasks),
             self._program,
             has_tls,
+            FORMAT,
         )
 
 

@@ -15,6 +15,8 @@ PROGRAM = b"program"
 """The key of a record with the newest program, as in WorkerEntry. It stays after the workers, too."""
 NEWEST = b"newest "
 """Begins the key of a record with the largest event time of an input topic, and whether it was live, as JSON."""
+FORMAT = 3
+"""The format of this release's repartition topics, with ordered records and tagged types."""
 RUNNING, LOADING, STANDBY = "running", "loading", "standby"
 """The states of a task. A loading one still reads its stores. A standby is a copy of the stores of another worker."""
 
@@ -63,6 +65,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     tasks: tuple[TaskEntry, ...]
     program: tuple[UnitProgram, ...] = ()
     has_tls: bool = False  # its port answers TLS
+    format: int = 2  # of the records that it writes to repartition topics
 
 
 def this_network() -> str:

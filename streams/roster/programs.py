@@ -1,13 +1,19 @@
 """Compares the programs of an application's workers, so that two releases, or two applications, can be told apart."""
 
+import asyncio
+import logging
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from ottla.client import Client, OttlaError
 
 from ..graph import Graph
-from .entries import UnitProgram
-from .reading import Roster
+from .entries import FORMAT, UnitProgram, WorkerEntry
+from .reading import Roster, read_whole
+
+log = logging.getLogger("ottla.streams")
+
+OLDER_POLL_S = 1.0
 
 Program = tuple[UnitProgram, ...]
 
@@ -51,18 +57,42 @@ def check_name(app: str, own: Program, other: Program) -> None:
         )
 
 
-async def running_programs(client: Client, app: str, roster: Roster) -> Mapping[Program, str]:
-    """Return the programs of the running workers, each with the host of one of them. Raises OttlaError."""
-    entries = [entry for entry in roster.entries.values() if entry.program]
+async def _running(client: Client, app: str, entries: Collection[WorkerEntry]) -> list[WorkerEntry]:
+    """Return those of the entries whose workers are members of the group. Raises OttlaError."""
     if not entries:
-        return {}
+        return []
     try:
         members = {member.member_id for member in (await client.admin.describe_group(app)).members}
     except OttlaError as error:
         if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
             raise
-        return {}
-    return {entry.program: entry.host for entry in entries if entry.member in members}
+        return []
+    return [entry for entry in entries if entry.member in members]
+
+
+async def running_programs(client: Client, app: str, roster: Roster) -> Mapping[Program, str]:
+    """Return the programs of the running workers, each with the host of one of them. Raises OttlaError."""
+    entries = [entry for entry in roster.entries.values() if entry.program]
+    return {entry.program: entry.host for entry in await _running(client, app, entries)}
+
+
+async def until_no_older_format(client: Client, graph: Graph) -> None:
+    """Wait while workers run that could not read this one's repartition topics. Raises OttlaError."""
+    has_logged = False
+    while graph.passages:
+        entries = (await read_whole(client, graph.app)).entries.values()
+        older = await _running(client, graph.app, [entry for entry in entries if entry.format < FORMAT])
+        if not older:
+            return
+        if not has_logged:
+            has_logged = True
+            log.warning(
+                "%s: workers on %s run an older release of Ottla, which cannot read this one's repartition topics. "
+                "They do all the work until the last of them has stopped; this worker waits.",
+                graph.app,
+                _listed({entry.host for entry in older}),
+            )
+        await asyncio.sleep(OLDER_POLL_S)
 
 
 async def check_program(client: Client, graph: Graph, roster: Roster) -> list[str]:

@@ -10,6 +10,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
+from ottla.streams.roster import describing, programs
 from ottla.streams.upkeep.plan import CHANGED, NEW, STAYS, UNUSED, plan
 from ottla.streams.worker import Worker
 from tests.client.time_limit import limited
@@ -74,3 +75,28 @@ async def test_another_application_of_the_same_name_is_refused(servers: LocalClu
         assert (await plan(client, other))[0].change == CHANGED
         await stopped(worker)
         assert {change.change for change in await plan(client, other)} == {NEW, UNUSED}, "nobody is in its way now"
+
+
+@limited
+async def test_a_worker_with_repartition_topics_waits_for_those_of_an_older_format(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = App("mixed")
+    app.stream("words", value=str).key_by(str, key=str).count("counts").to("word-counts")
+    async with ottla.connect(servers) as client, client.producer(value=str) as producer:
+        await producer.send("words", "tea")
+        with monkeypatch.context() as older:
+            older.setattr(describing, "FORMAT", 2)
+            older.setattr(programs, "FORMAT", 2)
+            first = asyncio.create_task(Worker(app, ",".join(servers), None, str(tmp_path)).run())
+            await until_roster(client, app, 1, 4)
+            older.setattr(programs, "FORMAT", 3)
+            second = asyncio.create_task(Worker(app, ",".join(servers), None, str(tmp_path)).run())
+            while "this worker waits" not in caplog.text:
+                await asyncio.sleep(0.05)
+            assert len((await client.admin.describe_group("mixed")).members) == 1
+            await stopped(first)
+        await producer.send("words", "tea")
+        async with client.consumer("word-counts", value=int) as consumer:
+            assert [(await anext(consumer)).value for _ in range(2)] == [1, 2]
+        await stopped(second)
