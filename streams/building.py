@@ -139,6 +139,7 @@ def read_topic(graph: Graph, given: Input) -> "Stream[Any, Any]":
     make = partial(SourceStep, given=given, is_passage=given.topic in graph.passages)
     source = Source(graph.name(f"stream {given.topic}"), make, topic=given.topic)
     graph.sources.append(source)
+    graph.disorder_ms = max(graph.disorder_ms, given.disorder_ms)
     graph.codecs += [given.key, given.value]
     return stream_of(graph, source, Types(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value")))
 

@@ -86,7 +86,7 @@ class TimeContext(NamedTuple):
 
     ``partners`` has, for each topic whose partitions may hold back others, the input topics that meet with it.
     ``is_watched`` is set if the engine looks at its inputs regularly. ``warns`` has the topics behind which windows or
-    timers may wait.
+    timers may wait. ``disorder_ms`` is the largest of all inputs.
     """
 
     policy: IdlePolicy
@@ -94,6 +94,7 @@ class TimeContext(NamedTuple):
     partners: Mapping[str, Collection[str]]
     warns: Collection[str]
     is_watched: bool
+    disorder_ms: int = 0
 
 
 class PartitionTime:

@@ -66,6 +66,7 @@ class Graph:
         self.whole: dict[str, WholeSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
         self.follows_time = False
+        self.disorder_ms = 0  # the largest of all inputs
         self._expiries: dict[str, Node] = {}  # the steps that delete expired entries, by store
         self._names: set[str] = set()
         self._joined: dict[str, str] = {}  # leads from each topic of a unit but one to another

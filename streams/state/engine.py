@@ -142,7 +142,9 @@ class StateEngine:
         self._units_before = {topic: sorted(self._graph.units_before(topic)) for topic in self._graph.passages}
         self._progress = InputProgress() if progress is None else progress
         warns = set(self._graph.topics) - self._graph.tables if self._graph.follows_time else set[str]()
-        time = TimeContext(app.idle_policy, self._progress, self._graph.partners, warns, is_watched=not is_test)
+        time = TimeContext(
+            app.idle_policy, self._progress, self._graph.partners, warns, not is_test, self._graph.disorder_ms
+        )
         self._time = time if self._graph.has_watermarks else None
         self._are_marks_wanted = False
         self._marked_ms = 0
@@ -449,7 +451,7 @@ class StateEngine:
         while True:
             await self._handle(outputs, began_s + COMMIT_S)
             until_s = began_s + (COMMIT_S if self._has_records() else QUIET_COMMIT_S)
-            if self._is_hurried or loop.time() >= until_s:
+            if self._is_hurried or until_s - loop.time() < 1e-6:  # a shorter timeout ends before the clock moves
                 break
             await self._wait(until_s - loop.time())
             self._take()

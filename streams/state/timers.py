@@ -16,7 +16,7 @@ from ottla.client.serializers import FunctionCodec
 
 from ..errors import OnError
 from ..event_time import NEVER
-from ..rows import Record, Rows, TimedBatch, Timer, made_rows
+from ..rows import Record, Rows, Timer, made_rows
 from ..steps.operations import PROCESS, Function
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
@@ -92,9 +92,8 @@ class TimedProcess(PlainStep):
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
         self._counts.records += len(rows.values)
-        batch, failures = rows.batch, self._parts.failures
-        for place in range(len(rows.values)):
-            own_ms = batch.own[rows.indices[place]] if isinstance(batch, TimedBatch) else NEVER
+        failures = self._parts.failures
+        for place, own_ms in enumerate(self._parts.own_watermarks(rows)):
             if own_ms > self.time_ms:
                 self._fire_of_key(rows.keys[place], own_ms)
             if failures.stopped is not None:

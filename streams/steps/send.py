@@ -134,10 +134,10 @@ class PassageStep(SendStep):
     def _with_order(self, rows: Rows) -> list[Headers]:
         """Return the headers of the rows behind the one that orders them. See ``repartition``."""
         batch, count = rows.batch, len(rows.values)
-        watermarks = own = [self.time_ms] * count
+        watermarks, own = [self.time_ms] * count, self._parts.own_watermarks(rows)
         written = [self._parts.times.get(WRITTEN, NEVER)] * count
         if isinstance(batch, TimedBatch):
-            own, written = ([column[index] for index in rows.indices] for column in (batch.own, batch.written))
+            written = [batch.written[index] for index in rows.indices]
             if self.is_direct:
                 watermarks = [batch.watermarks[index] for index in rows.indices]
         channel, pack = self._parts.channel.encode(), ORDER_TIMES.pack

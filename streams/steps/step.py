@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
 from ..errors import OnError, SharedValueChanged
-from ..event_time import NEVER, TimeContext
+from ..event_time import AHEAD_MS, NEVER, TimeContext
 from ..outputs import Outputs
-from ..rows import Origin, Rows
+from ..rows import Origin, Rows, TimedBatch
 from ..values import copied_all
 from .counts import Counts
 from .failures import Failures
@@ -66,6 +66,14 @@ class TaskParts:
             if spec.ttl_ms:
                 store.expiry = Expiry(store, self.store(spec.write_times))
         return store
+
+    def own_watermarks(self, rows: Rows) -> list[int]:
+        """Return for each row the watermark that it shows by itself, whatever other partitions do. See TimedBatch."""
+        if isinstance(rows.batch, TimedBatch):
+            return [rows.batch.own[index] for index in rows.indices]
+        disorder_ms = 0 if self.time is None else self.time.disorder_ms  # they are results of windows, or the like
+        limit_ms = self.now_ms() + AHEAD_MS
+        return [time - disorder_ms if type(time) is int and 0 <= time <= limit_ms else NEVER for time in rows.times]
 
     def counts_of(self, step: str) -> Counts:
         """Return the counts of a step, which all tasks of a worker share."""

@@ -21,6 +21,12 @@ def test_a_random_program_equals_its_definition_however_its_input_arrives(seed: 
     assert difference(seed) is None
 
 
+@pytest.mark.parametrize("number", [722, 893])
+def test_a_program_that_has_shown_a_fault(number: int) -> None:
+    """The first ran into a rounding error of virtual time. In the second, a window's result overtook a timer."""
+    assert difference(number) is None
+
+
 def history_follows_the_clock(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(PartitionTime, "_idle_time_ms", lambda self, now_ms: now_ms - 10_000)
 
