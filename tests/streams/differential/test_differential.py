@@ -5,12 +5,13 @@ import importlib
 import msgspec
 import pytest
 
-from ottla.streams.event_time import PartitionTime
+from ottla.streams.event_time import NEVER, PartitionTime
 from ottla.streams.rows import Batch
 from ottla.streams.state.codecs import ExactCodec
 from ottla.streams.state.merge import LAST, Merge
 from ottla.streams.state.store import Store
 from ottla.streams.steps.source import SourceStep
+from ottla.streams.steps.step import TaskParts
 
 from .runs import difference
 
@@ -48,6 +49,7 @@ def time_advances_after_a_batch(patch: pytest.MonkeyPatch) -> None:
         self.advance(self, batch.watermarks[-1])
 
     patch.setattr(SourceStep, "_pass_on_timed", pass_on)
+    patch.setattr(TaskParts, "own_watermarks", lambda self, rows: [NEVER] * len(rows.values))
 
 
 def failed_records_keep_their_changes(patch: pytest.MonkeyPatch) -> None:
