@@ -12,6 +12,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from functools import lru_cache
+from itertools import repeat
 from typing import Any
 from uuid import UUID
 
@@ -26,11 +27,13 @@ _MISSING: Any = object()
 
 @lru_cache(1_000)
 def field_names(kind: type) -> tuple[str, ...] | None:
-    """Return the fields of a struct, a dataclass or a named tuple, or None for other types."""
+    """Return the fields of a struct, a dataclass, an attrs class or a named tuple, or None for other types."""
     if issubclass(kind, msgspec.Struct):
         return kind.__struct_fields__
     if dataclasses.is_dataclass(kind):
         return tuple(field.name for field in dataclasses.fields(kind))
+    if (fields := getattr(kind, "__attrs_attrs__", None)) is not None:
+        return tuple(field.name for field in fields)
     return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
 
 
@@ -72,7 +75,7 @@ def _copy(value: Any) -> Any:
     if isinstance(value, enum.Enum):
         return value
     names = field_names(kind)
-    if names is None:
+    if names is None or hasattr(kind, "__attrs_attrs__"):
         return _deep_copy(value)
     if isinstance(value, tuple):
         return tuple.__new__(kind, map(_copy, value))
@@ -105,29 +108,36 @@ def attributes(value: Any) -> dict[str, Any]:
     return found | others if others else found
 
 
-def is_same(one: Any, other: Any) -> bool:
-    """Return whether two values are equal and of the same types in all their parts. 1 and 1.0 are not the same."""
+def is_same(one: Any, other: Any, fields_set: bool = True) -> bool:
+    """Return whether two values are equal and of the same types in all their parts. 1 and 1.0 are not the same.
+
+    With ``fields_set``, pydantic models must also agree in which of their fields were set.
+    """
     kind: Any = type(one)
     if type(other) is not type(one):
         return False
     if kind in _EXACT_IF_EQUAL:
         return bool(one == other) or (one != one and other != other)  # NaN
     if isinstance(one, dict):
-        return _are_same(list(one), list(other)) and _are_same(list(one.values()), list(other.values()))
+        return _are_same([*one, *one.values()], [*other, *other.values()], fields_set)
     if isinstance(one, list | tuple):
-        return _are_same(one, other)
+        return _are_same(one, other, fields_set)
     if isinstance(one, set | frozenset):
         partners = {each: each for each in other}
-        return len(one) == len(other) and _are_same(list(one), [partners.get(each, _MISSING) for each in one])
+        return len(one) == len(other) and _are_same(
+            list(one), [partners.get(each, _MISSING) for each in one], fields_set
+        )
     if kind is Decimal:
         return str(one) == str(other)
     if kind is datetime or kind is time:
         zones = [(each.tzinfo, each.tzname(), each.fold) for each in (one, other)]
         return bool(one == other) and zones[0] == zones[1]
     if field_names(kind) is not None:
-        return is_same(attributes(one), attributes(other))
+        return is_same(attributes(one), attributes(other), fields_set)
     if hasattr(kind, "model_fields"):  # of pydantic
-        return all(is_same(getattr(one, name), getattr(other, name)) for name in MODEL_PARTS[:3])
+        if fields_set and one.model_fields_set != other.model_fields_set:
+            return False
+        return all(is_same(getattr(one, name), getattr(other, name), fields_set) for name in MODEL_PARTS[:3])
     # Objects without an equality of their own, such as a lock that __post_init__ has made, have nothing to compare.
     return bool(one == other) or (kind.__eq__ is object.__eq__ and not isinstance(one, enum.Enum))
 
@@ -136,8 +146,8 @@ MODEL_PARTS = "__dict__", "__pydantic_extra__", "__pydantic_private__", "__pydan
 """The attributes with the state of a pydantic model."""
 
 
-def _are_same(some: Sequence[Any], others: Sequence[Any]) -> bool:
+def _are_same(some: Sequence[Any], others: Sequence[Any], fields_set: bool) -> bool:
     kinds = list(map(type, some))
     if kinds != list(map(type, others)):
         return False
-    return (_EXACT_IF_EQUAL.issuperset(kinds) and some == others) or all(map(is_same, some, others))
+    return (_EXACT_IF_EQUAL.issuperset(kinds) and some == others) or all(map(is_same, some, others, repeat(fields_set)))

@@ -10,9 +10,11 @@ Codecs that a program brings, and those of str, int, float and UUID, are used as
 """
 
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from types import UnionType
 from typing import Any, NamedTuple
+from uuid import UUID
 
 import msgspec
 
@@ -93,13 +95,14 @@ class ExactCodec:
         """See Codec.encode."""
         if not isinstance(value, self._kind) and not fits(value, self._declared):
             raise TypeError(f"{value!r:.100} is not of type {getattr(self._declared, '__name__', self._declared)}")
-        data = b""
+        data = written = b""
+        back = None
         try:
             written = self._write(value)
             if self._is_untyped and b"null" not in written and _has_json_types(value):  # inf and nan become null
                 return written
             back = self._read(written)
-            if is_same(back, value):
+            if is_same(back, value, fields_set=not self._is_key):
                 return written
             if self._is_key:
                 hash(back)
@@ -107,7 +110,20 @@ class ExactCodec:
         except Exception as error:  # pydantic has errors of its own
             if not fits(value, self._declared):
                 raise TypeError(f"{value!r:.100} does not fit its type: {error}") from error
-        return data + MARK + self._tagged.encode(value, is_key=self._is_key)
+        try:
+            return data + MARK + self._tagged.encode(value, is_key=self._is_key)
+        except TypeError:
+            if not written or not is_same(back, value, fields_set=False):
+                raise
+        return self._without_unset(value) or written
+
+    def _without_unset(self, model: Any) -> bytes | None:
+        """Return the JSON of the fields that were set, if that restores a model with types that only pydantic knows."""
+        with suppress(Exception):  # it may only contain models, and pydantic has errors of its own
+            data: bytes = model.model_dump_json(exclude_unset=True).encode()
+            if is_same(self._read(data), model):
+                return data
+        return None
 
     def decode(self, data: bytes, /) -> Any:
         """See Codec.decode."""
@@ -161,6 +177,22 @@ def store_codec(given: Any, what: str = "value") -> Codec[Any] | None:
         if given in _UNTYPED or isinstance(given, UnionType) or is_storable(typing.get_origin(given) or given):
             return ExactCodec(given, is_key=what == "key")
         raise
+
+
+def format_of(codec: Codec[Any] | None) -> str:
+    """Return the name of the format that a codec reads, or "" if it is not one of the built-in ones."""
+    if codec is None or codec.decode is BYTES.decode:
+        return "bytes"
+    for kind in (str, int, float, UUID):
+        if (simple := codec_for(kind)) is not None and codec.decode == simple.decode:
+            return kind.__name__
+    return "JSON" if isinstance(getattr(codec.decode, "__self__", codec), ExactCodec | JsonCodec) else ""
+
+
+def are_plain_keys(codec: Codec[Any] | None, keys: Iterable[Any]) -> bool:
+    """Return whether these keys are equal in Python exactly if their encodings are, which allows a fast path."""
+    kind = bytes if codec is None else str if codec is codec_for(str) else int if codec is codec_for(int) else None
+    return {kind}.issuperset(map(type, keys))
 
 
 def plain_key(codec: Codec[Any] | None, data: bytes) -> bytes:

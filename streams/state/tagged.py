@@ -4,9 +4,9 @@ None, booleans, strings, finite floats and integers of 64 bits stand for themsel
 begins with a tag: ``["decimal", "1.10"]``, ``["tuple", 1, 2]``, ``["dict", key, value, key, value]``,
 ``["object", module, class, fields, other attributes]``.
 
-Decoding imports nothing. A class is looked up among those that the process has loaded, and must be a dataclass, a
-struct, a named tuple, a pydantic model or an enum. Its object is made without its constructor. That is impossible for a
-struct, so a struct with ``__post_init__`` must be among the types that the application declares.
+Decoding imports nothing. A class is looked up among those that the process has loaded, and must be a dataclass, an
+attrs class, a struct, a named tuple, a pydantic model or an enum. Its object is made without its constructor. That is
+impossible for a struct, so one with ``__post_init__`` must be among the types that the application declares.
 """
 
 import base64
@@ -66,7 +66,10 @@ def _defaults(value: defaultdict[Any, Any]) -> list[Any]:
     factory = value.default_factory
     name = getattr(factory, "__name__", "")
     if factory is not None and _FACTORIES.get(name) is not factory:
-        raise TypeError(f"the factory of a defaultdict must be one of {', '.join(_FACTORIES)}, not {factory!r:.100}")
+        raise TypeError(
+            f"the factory of a defaultdict must be one of {', '.join(_FACTORIES)}, not {factory!r:.100}. "
+            "Use defaultdict(int) or the like, or store dict(...) of it"
+        )
     return [name, *_pairs(value)]
 
 
@@ -154,7 +157,12 @@ class Tagged:
         if kind.__qualname__ == "TzInfo" and kind.__module__.startswith("pydantic_core"):  # a fixed offset
             return self._packed(timezone(value.utcoffset(None)), is_key)
         module, name = ("", "") if kind is self._root else self._name_of(kind)
-        return ["object", "" if is_key else module, name, *(self._packed(part, is_key) for part in _parts_of(value))]
+        return [
+            "object",
+            "" if is_key else module,
+            name,
+            *(self._packed(part, is_key) for part in _parts_of(value, is_key)),
+        ]
 
     def _name_of(self, kind: type) -> tuple[str, str]:
         name = kind.__module__, kind.__qualname__
@@ -186,16 +194,18 @@ class Tagged:
 def _check_safe(kind: type) -> None:
     if issubclass(kind, msgspec.Struct) and hasattr(kind, "__post_init__") and kind not in _declared:
         raise TypeError(f"the struct {kind.__qualname__} has __post_init__, so a stream or store must have its type")
-    if dataclasses.is_dataclass(kind) and issubclass(kind, dict | list | set | tuple | str | int | float | Exception):
-        raise TypeError(f"the dataclass {kind.__qualname__} extends a built-in type, so it cannot be stored")
+    has_fields = dataclasses.is_dataclass(kind) or hasattr(kind, "__attrs_attrs__")
+    if has_fields and issubclass(kind, dict | list | set | tuple | str | int | float | Exception):
+        raise TypeError(f"the class {kind.__qualname__} extends a built-in type, so it cannot be stored")
 
 
-def _parts_of(value: Any) -> list[Any]:
+def _parts_of(value: Any, is_key: bool) -> list[Any]:
     kind: Any = type(value)
     if isinstance(value, enum.Enum):
         return [value.value]
     if _is_model(kind):
-        return [getattr(value, name) for name in MODEL_PARTS]
+        *parts, fields_set = (getattr(value, name) for name in MODEL_PARTS)
+        return [*parts, set(kind.model_fields) if is_key else fields_set]  # P() and P(n=0) are one key
     others = attributes(value)
     return [{name: others.pop(name) for name in field_names(kind) or () if name in others}, others]
 
@@ -225,6 +235,8 @@ def _made(kind: Any, *parts: Any) -> Any:
         fields = {name: given[name] for name in fields if name in given}
     else:
         made = object.__new__(kind)
+        if hasattr(kind, "_attrs_cached_hash"):  # the slot of cache_hash=True
+            put(made, "_attrs_cached_hash", None)
     for name, each in fields.items():
         put(made, name, each)
     if others:
@@ -249,6 +261,13 @@ def _default(kind: Any, name: str) -> Any:
     if issubclass(kind, tuple):
         if name in (defaults := getattr(kind, "_field_defaults", {})):
             return defaults[name]
+    elif hasattr(kind, "__attrs_attrs__"):
+        default, attr = getattr(kind.__attrs_attrs__, name).default, sys.modules["attr"]
+        if not isinstance(default, attr.Factory):
+            if default is not attr.NOTHING:
+                return default
+        elif not default.takes_self:
+            return default.factory()
     else:
         fields: Any = msgspec.structs.fields(kind) if issubclass(kind, msgspec.Struct) else dataclasses.fields(kind)
         [field] = [each for each in fields if each.name == name]

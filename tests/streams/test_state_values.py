@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -335,3 +336,38 @@ def test_a_value_that_no_longer_decodes_stops_the_worker_and_blames_no_record(ha
             world.read("out")
         assert raised.value.code == "OTTLA-STORE-UNREADABLE"
         assert not world._topics.logs["dlq.streams-shop", 0]
+
+
+class Patch(pydantic.BaseModel):
+    a: int = 0
+    b: int = 0
+
+
+class PathPatch(Patch):
+    path: Path = Path("/")
+
+
+@pytest.mark.parametrize("model", [Patch(a=1), Patch(a=1, b=0), PathPatch(a=1)])
+def test_a_model_keeps_which_fields_were_set(model):
+    codec = store_codec(type(model))
+    assert codec.decode(codec.encode(model)).model_dump(exclude_unset=True) == model.model_dump(exclude_unset=True)
+
+
+def test_the_fields_that_were_set_are_no_part_of_a_key():
+    codec = store_codec(Patch, "key")
+    assert codec.encode(Patch(a=1)) == codec.encode(Patch(a=1, b=0))
+
+
+@attrs.frozen(cache_hash=True)
+class Price:
+    amount: Any
+
+
+def test_an_attrs_object_reads_back_from_a_dictionary():
+    codec = store_codec(dict)
+    assert {codec.decode(codec.encode({"tea": Price(Decimal("1.5"))}))["tea"]} == {Price(Decimal("1.5"))}
+
+
+def test_the_refusal_of_a_defaultdict_names_the_remedy():
+    with pytest.raises(TypeError, match=r"Use defaultdict\(int\)"):
+        store_codec(dict).encode(defaultdict(lambda: 0))
