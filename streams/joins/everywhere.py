@@ -5,9 +5,11 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
+from ottla.client.serializers import codec_for
 
 from ..errors import StepFailed
 from ..rows import Batch
+from ..topic_codecs import for_stores
 from ..values import copied
 
 
@@ -28,13 +30,23 @@ class WholeTable:
 
     def __init__(self, spec: WholeSpec) -> None:
         self._spec = spec
-        self._data: dict[Any, Any] = {}
+        self._key = None if spec.key in (codec_for(str), codec_for(int)) else for_stores(spec.key, "key")
+        self._data: dict[Any, Any] = {}  # by ``index_of``
         self._changed: dict[Any, int] = {}  # the number of the last change of each key, in order
         self.number = 0
 
+    def index_of(self, key: Any) -> Any:
+        """Return what identifies a key: itself for str, int and bytes, and else its encoding, or None without one."""
+        if self._key is None or key is None:
+            return key
+        try:
+            return self._key.encode(key)
+        except Exception:  # the codec may be the program's and raise anything; the table has no such key
+            return None
+
     def get(self, key: Any, time_ms: int = 0) -> Any:
         """See View.get. The time does not matter."""
-        return copied(self._data.get(key))
+        return copied(self._data.get(self.index_of(key)))
 
     def put(self, batches: Iterable[Batch]) -> None:
         """Apply records of the topic. Raises StepFailed if one cannot be decoded."""
@@ -49,6 +61,8 @@ class WholeTable:
     def _put(self, data: bytes, value: bytes | None) -> None:
         spec = self._spec
         key = data if spec.key is None else spec.key.decode(data)
+        if self._key is not None:
+            key = self._key.encode(key)
         if value is None:
             self._data.pop(key, None)
         else:
@@ -58,5 +72,5 @@ class WholeTable:
         self._changed[key] = self.number
 
     def changed_since(self, number: int) -> list[Any]:
-        """Return the keys that have changed since ``number``."""
+        """Return ``index_of`` the keys that have changed since ``number``."""
         return list(takewhile(lambda key: self._changed[key] > number, reversed(self._changed)))

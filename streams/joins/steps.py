@@ -12,7 +12,6 @@ from ..steps.operations import FLAT_MAP, MAP
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
 from ..values import copied
-from ..windows.codecs import key_order
 from .views import END_OF_TIME, Joined, Mapped, Newest, VersionExpired, Versions, View, horizon_of
 
 UNSURE: Any = object()
@@ -96,7 +95,7 @@ class VersionedTableStep(TableStep):
         before = self._view.get(key, END_OF_TIME) if is_newest else UNSURE
         self._view.put(key, value, time_ms)
         if value is None:
-            heappush(self._gone, (time_ms, next(self._numbers), key))
+            heappush(self._gone, (time_ms, next(self._numbers), copied(key)))
         return Change(before, value, is_newest)
 
     def on_time(self) -> None:
@@ -331,10 +330,10 @@ class ForeignKeyStep(PlainStep):
             return
         changed = None if self._seen < 0 else set(self._whole.changed_since(self._seen))
         self._seen = self._whole.number
-        found = {key: value for key in list(self._first) if (value := self._if_affected(key, changed)) is not None}
+        found = [(key, value) for key in list(self._first) if (value := self._if_affected(key, changed)) is not None]
         if found:
-            keys = sorted(found, key=key_order(self._first.spec.key))
-            changes = [Change(found[key], found[key]) for key in keys]
+            keys = [key for key, _ in found]  # a store iterates in the order of its encoded keys
+            changes = [Change(value, value) for _, value in found]
             self.feed(made_rows(self.name, keys, changes, [self._parts.now_ms()] * len(keys), [()] * len(keys)))
 
     def _if_affected(self, key: Any, changed: set[Any] | None) -> Any:
@@ -345,7 +344,7 @@ class ForeignKeyStep(PlainStep):
             if value is None:
                 return None
             partner = key if on is None else on(copied(value))
-            return value if changed is None or partner in changed else None
+            return value if changed is None or self._whole.index_of(partner) in changed else None
         except StoreUnreadable:
             raise
         except Exception:  # ``on_error`` has handled it when the value was new

@@ -60,22 +60,23 @@ class Waiting(NamedTuple):
 class Buffer:
     """The records of one side that still look for partners, by time and key. The store has all of one moment."""
 
-    def __init__(self, store: Store[tuple[int, Any], tuple[Waiting, ...]]) -> None:
+    def __init__(self, store: Store[tuple[int, Any], tuple[Waiting, ...]], encoded: Callable[[Any], bytes]) -> None:
         self.store = store
-        self._moments: defaultdict[Any, list[int]] = defaultdict(list)
+        self._encoded = encoded
+        self._moments: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key
         for time_ms, key in store:
-            insort(self._moments[key], time_ms)
+            insort(self._moments[self._encoded(key)], time_ms)
 
     def add(self, time_ms: int, key: Any, value: Any, *, is_matched: bool) -> None:
         """Keep a record."""
         before = self.store.get((time_ms, key), ())
         self.store[time_ms, key] = (*before, Waiting(value, is_matched))  # may fail, so it comes first
         if not before:
-            insort(self._moments[key], time_ms)
+            insort(self._moments[self._encoded(key)], time_ms)
 
     def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
         """Return the moments of a key from one time up to, but without, another one."""
-        moments = self._moments.get(key, [])
+        moments = self._moments.get(self._encoded(key), [])
         return moments[bisect_left(moments, begin_ms) : bisect_left(moments, end_ms)]
 
     def match(self, time_ms: int, key: Any) -> None:
@@ -88,9 +89,10 @@ class Buffer:
         """Forget a moment, and return its records."""
         found = self.store[time_ms, key]
         del self.store[time_ms, key]
-        self._moments[key].remove(time_ms)
-        if not self._moments[key]:
-            del self._moments[key]
+        encoded = self._encoded(key)
+        self._moments[encoded].remove(time_ms)
+        if not self._moments[encoded]:
+            del self._moments[encoded]
         return found
 
 
@@ -120,8 +122,8 @@ class StreamJoinStep(PlainStep):
         super().__init__(name, parts, PROCESS, bytes, spec.on_error)
         self._spec = spec
         self._has_windows = isinstance(spec.reach, Fixed | Calendar)
-        self._order = key_order(spec.key)
-        self._buffers = [Buffer(parts.store(store)) for store in spec.stores]
+        self._order = key_order(spec.key, f"the store {spec.stores[0].name}")
+        self._buffers = [Buffer(parts.store(store), self._order) for store in spec.stores]
         self._side = 0
         # A heap of when, moment, encoded key, side, number and key.
         self._due: list[tuple[int, int, bytes, int, int, Any]] = []
@@ -174,7 +176,7 @@ class StreamJoinStep(PlainStep):
             is_new = (time_ms, key) not in own.store
             own.add(time_ms, key, value, is_matched=bool(found))
             if is_new:
-                self._wait_for(time_ms, key, side)
+                self._wait_for(time_ms, copied(key), side)
         elif not found and spec.keeps[side] and not self._has_windows:
             found.append(record._replace(value=self._combined(side, value, None)))
         for moment in near:
@@ -201,7 +203,7 @@ class StreamJoinStep(PlainStep):
             for waiting in self._buffers[side].remove(time_ms, key):
                 if self._spec.keeps[side] and not waiting.is_matched and waiting.value is not None:
                     headers = Window(*self._spec.span(time_ms)).headers if self._has_windows else ()
-                    alone.append((key, waiting.value, time_ms, headers, side))
+                    alone.append((copied(key), waiting.value, time_ms, headers, side))
         if alone:
             keys, values, times, all_headers, sides = zip(*alone, strict=True)
             self._function = lambda row: self._combined(row[0], row[1], None)

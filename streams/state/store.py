@@ -5,7 +5,7 @@ and after a restart, nobody shares an object with the store, and a value that ca
 written. The fast path skips the encoding until the commit, for immutable values that the codec vouches for.
 """
 
-from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping
+from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -16,7 +16,7 @@ from ..errors import StateRefused, StateTooLarge, StoreUnreadable
 from ..steps.savepoints import Journal
 from ..steps.topic_limits import Limits
 from ..values import is_immutable, is_same
-from .codecs import BYTES, MARK, ExactCodec, bound_of, plain_key
+from .codecs import BYTES, MARK, ExactCodec, are_plain_keys, bound_of, plain_key
 from .committed import Change, Committed, Dictionary
 from .grouped import Grouped
 
@@ -309,11 +309,12 @@ class Store(MutableMapping[K, V]):
 
     # --- for the engine ----------------------------------------------------------------------------------------------
 
-    def prefetch(self, keys: Iterable[K]) -> None:
+    def prefetch(self, keys: Sequence[K]) -> None:
         """Prepare for ``get`` with these keys, which is faster than one after the other."""
         if self._committed.entry_bytes:
             try:
-                places = [self._key.encode(key) for key in set(keys) if key is not None]
+                distinct = set(keys) if are_plain_keys(self.spec.key, keys) else keys
+                places = {self._key.encode(key) for key in distinct if key is not None}
             except Exception:  # ``get`` raises it for the right record
                 return
             self._committed.prefetch(place for place in places if place not in self._now)

@@ -7,7 +7,8 @@ from typing import Any
 from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
-from ..state.codecs import Bounded, bound_of
+from ..errors import StateRefused
+from ..state.codecs import BYTES, Bounded, bound_of
 
 LENGTH, SIZE = 4, 8
 _CHANGE = struct.Struct(">qQ")
@@ -15,9 +16,20 @@ CHANGES: Codec[Any] = FunctionCodec(lambda given: _CHANGE.pack(*given), _CHANGE.
 """The codec of the time of a window's newest record, and the bits of the ports for which its result is pending."""
 
 
-def key_order(codec: Codec[Any] | None) -> Callable[[Any], bytes]:
-    """Return the function by which keys are sorted. Any key has bytes, but not any two keys can be compared."""
-    return bytes if codec is None else codec.encode
+def key_order(codec: Codec[Any] | None, store: str = "a store") -> Callable[[Any], bytes]:
+    """Return the function by which keys are sorted and indexed: their encoding. It raises StateRefused.
+
+    Python's comparisons do not fit: 0.0 and -0.0 are two keys, and a dictionary has neither an order nor a hash.
+    """
+    encode = (codec or BYTES).encode
+
+    def encoded(key: Any) -> bytes:
+        try:
+            return encode(key)
+        except Exception as error:  # the codec may be the program's and raise anything
+            raise StateRefused(f"{store} cannot have the key {key!r:.100}: {error}") from error
+
+    return encoded
 
 
 def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:

@@ -7,6 +7,7 @@ from heapq import heappop, heappush
 from typing import Any
 
 from ..rows import Rows
+from ..state.codecs import are_plain_keys
 from ..steps.source import milliseconds
 from ..steps.step import TaskParts
 from .kinds import Calendar, Fixed, Until
@@ -19,7 +20,7 @@ class _KnownEnds(WindowStep):
 
     def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Fixed | Calendar | Until) -> None:
         super().__init__(name, parts, spec, kind)
-        self._open: dict[int, set[Any]] = {}  # the keys of open windows, by the time in the store key
+        self._open: dict[int, dict[bytes, Any]] = {}  # the keys of open windows, by time and encoded key
         self._ends: list[tuple[int, int]] = []  # a heap of the ends and these times
         for window in list(self._store):
             if self._is_closed(window[0]):
@@ -37,9 +38,9 @@ class _KnownEnds(WindowStep):
     def _note(self, time_ms: int, key: Any) -> None:
         keys = self._open.get(time_ms)
         if keys is None:
-            keys = self._open[time_ms] = set()
+            keys = self._open[time_ms] = {}
             heappush(self._ends, (self._end_of(time_ms), time_ms))
-        keys.add(key)
+        keys[self.order(key)] = key
 
     @property
     def _next_end_ms(self) -> int | None:
@@ -49,7 +50,7 @@ class _KnownEnds(WindowStep):
         before = len(self._ends)
         while self._ends and self._ends[0][0] + self._grace_ms <= self.time_ms:
             end_ms, time_ms = heappop(self._ends)
-            for key in sorted(self._open.pop(time_ms), key=self.order):
+            for _, key in sorted(self._open.pop(time_ms).items()):
                 self._close((time_ms, key))
                 self._remove_later((time_ms, key), end_ms)
         return len(self._ends) < before
@@ -84,7 +85,9 @@ class FixedWindows(_KnownEnds):
 
     def _add_all(self, rows: Rows) -> bool:
         kind = self._kind
-        if not self._fold.counts or not isinstance(kind, Fixed) or kind.every_ms != kind.size_ms or None in rows.keys:
+        if not self._fold.counts or not isinstance(kind, Fixed) or kind.every_ms != kind.size_ms:
+            return False
+        if not are_plain_keys(self._key_codec, rows.keys):
             return False
         size_ms = kind.size_ms
         starts = [time_ms - time_ms % size_ms for time_ms in rows.times]
@@ -105,7 +108,7 @@ class FixedWindows(_KnownEnds):
 
     def _add(self, time_ms: int, key: Any, value: Any) -> int:
         starts, store, add = self._starts_of(time_ms), self._store, self._fold.add
-        if len(starts) == 1 and value is not None and key in self._open.get(starts[0], ()):  # the fast path
+        if len(starts) == 1 and value is not None and self.order(key) in self._open.get(starts[0], ()):  # fast path
             window = starts[0], key
             store.fold(window, add, value)
             if self._changes is not None:
@@ -129,7 +132,7 @@ class FixedWindows(_KnownEnds):
         return Result(key, self._fold.result(self._store[window]), start_ms, self._end_of(start_ms))
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
-        return [((start_ms, key), max(0, start_ms)) for start_ms, keys in self._open.items() for key in keys]
+        return [((start_ms, key), max(0, start_ms)) for start_ms, keys in self._open.items() for key in keys.values()]
 
 
 def _plus(count: int | None, more: int) -> int:
@@ -164,4 +167,6 @@ class DeadlineWindows(_KnownEnds):
         return Result(window[1], self._fold.result(state), first_ms, window[0])
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
-        return [((end_ms, key), self._store[end_ms, key][1]) for end_ms, keys in self._open.items() for key in keys]
+        return [
+            ((end_ms, key), self._store[end_ms, key][1]) for end_ms, keys in self._open.items() for key in keys.values()
+        ]

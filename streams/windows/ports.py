@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ..event_time import NEVER
 from ..rows import Headers, Rows, Window, made_rows
 from ..steps.step import Step, TaskParts
+from ..values import copied_all
 
 if TYPE_CHECKING:
     from .step import WindowStep
@@ -58,7 +59,7 @@ class Port(Step):
         self._results, self._times = [], []
         for begin in range(0, len(results), ROWS_MAX):
             some = results[begin : begin + ROWS_MAX]
-            keys, values = [result.key for result in some], [result.value for result in some]
+            keys, values = copied_all([result.key for result in some]), [result.value for result in some]
             headers = [result.headers for result in some]
             self.feed(made_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
 
@@ -88,18 +89,23 @@ class PeriodicChanges(Port):
         self._every_ms = every_ms
         self._step: WindowStep = parts.shared[store]
         self._next_ms = parts.now_ms() + every_ms
-        self._pending: dict[WindowKey, int] = self._step.pending(bit)  # the timestamps of the results
-        self._oldest_ms = min(self._pending.values(), default=None)  # at most the smallest of them
+        self._pending: dict[tuple[bytes, int], tuple[int, WindowKey]] = {}  # timestamps and windows, by ``_index``
+        self._oldest_ms: int | None = None  # at most the smallest of these timestamps
+        for window, time_ms in self._step.pending(bit):
+            self.changed(window, time_ms)
         self._received_ms = self._passed_ms = NEVER  # watermarks
+
+    def _index(self, window: WindowKey) -> tuple[bytes, int]:
+        return self._step.order(window[1]), window[0]
 
     def changed(self, window: WindowKey, time_ms: int) -> None:
         """Note that the result of a window is pending."""
-        self._pending[window] = time_ms
+        self._pending[self._index(window)] = time_ms, window
         self._oldest_ms = time_ms if self._oldest_ms is None else min(self._oldest_ms, time_ms)
 
     def take(self, window: WindowKey) -> int | None:
         """Forget a window. Returns the timestamp of its result if that was pending."""
-        time_ms = self._pending.pop(window, None)
+        time_ms, _ = self._pending.pop(self._index(window), (None, None))
         if not self._pending:
             self._oldest_ms = None
         return time_ms
@@ -116,9 +122,9 @@ class PeriodicChanges(Port):
             return
         pending, self._pending, self._oldest_ms = self._pending, {}, None
         self._next_ms = now_ms + self._every_ms
-        for window in sorted(pending, key=lambda window: (pending[window], step.order(window[1]), window[0])):
-            self.add(step.result(window), pending[window])
-            step.passed_on(window, self.bit, pending[window])
+        for _, (time_ms, window) in sorted(pending.items(), key=lambda entry: (entry[1][0], entry[0])):
+            self.add(step.result(window), time_ms)
+            step.passed_on(window, self.bit, time_ms)
         self.flush()
         self.pass_time(self._received_ms)
 

@@ -26,7 +26,7 @@ class Sessions(WindowStep):
     def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Session) -> None:
         super().__init__(name, parts, spec, kind._replace(grace_ms=kind.grace_ms + 1))
         self._gap_ms = kind.gap_ms
-        self._open: defaultdict[Any, dict[int, int]] = defaultdict(dict)  # the ends by key and start
+        self._open: defaultdict[bytes, dict[int, int]] = defaultdict(dict)  # the ends by encoded key and start
         # A heap of end, encoded key, start, number and key. A session may have been extended or merged since.
         self._ends: list[tuple[int, bytes, int, int, Any]] = []
         self._numbers = count()
@@ -34,7 +34,7 @@ class Sessions(WindowStep):
             if end_ms + self._grace_ms <= self.time_ms:
                 self._remove_later((start_ms, key), end_ms)
             else:
-                self._open[key][start_ms] = end_ms
+                self._open[self.order(key)][start_ms] = end_ms
                 self._wait_for(start_ms, end_ms, key)
 
     def _wait_for(self, start_ms: int, end_ms: int, key: Any) -> None:
@@ -42,7 +42,8 @@ class Sessions(WindowStep):
 
     def _add(self, time_ms: int, key: Any, value: Any) -> int:
         begin_ms, end_ms = time_ms, time_ms + self._gap_ms
-        store, ends = self._store, self._open.get(key, {})
+        encoded = self.order(key)
+        store, ends = self._store, self._open.get(encoded, {})
         near = sorted(start for start, end in ends.items() if start <= end_ms and end >= time_ms)
         if not near and end_ms + self._grace_ms <= self.time_ms:
             return TOO_LATE
@@ -58,7 +59,7 @@ class Sessions(WindowStep):
         for start_ms in near:
             if start_ms != begin_ms:
                 self._retract(Result(key, None, start_ms, ends.pop(start_ms)), newest_ms)
-        self._open[key][begin_ms] = end_ms
+        self._open[encoded][begin_ms] = end_ms
         if begin_ms not in near:
             self._wait_for(begin_ms, end_ms, key)
         self._changed((begin_ms, key), newest_ms)
@@ -80,7 +81,12 @@ class Sessions(WindowStep):
         return Result(window[1], self._fold.result(state), window[0], end_ms)
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
-        return [((start, key), end - self._gap_ms) for key, ends in self._open.items() for start, end in ends.items()]
+        keys = {encoded: key for _, encoded, _, _, key in self._ends}
+        return [
+            ((start, keys[encoded]), end - self._gap_ms)
+            for encoded, ends in self._open.items()
+            for start, end in ends.items()
+        ]
 
     @property
     def _next_end_ms(self) -> int | None:
@@ -89,14 +95,14 @@ class Sessions(WindowStep):
     def _close_due(self) -> bool:
         has_closed = False
         while self._ends and self._ends[0][0] + self._grace_ms <= self.time_ms:
-            noted_ms, _, start_ms, _, key = heappop(self._ends)
-            ends = self._open.get(key, {})
+            noted_ms, encoded, start_ms, _, key = heappop(self._ends)
+            ends = self._open.get(encoded, {})
             end_ms = ends.get(start_ms)
             if end_ms == noted_ms:
                 has_closed = True
                 del ends[start_ms]
                 if not ends:
-                    del self._open[key]
+                    del self._open[encoded]
                 self._close((start_ms, key))
                 self._remove_later((start_ms, key), end_ms)
             elif end_ms is not None:

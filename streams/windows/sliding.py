@@ -23,11 +23,11 @@ class SlidingWindows(WindowStep):
     def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Sliding) -> None:
         super().__init__(name, parts, spec, kind)
         self._size_ms = kind.size_ms
-        self._moments: defaultdict[Any, list[int]] = defaultdict(list)  # by key, in order
+        self._moments: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key, in order
         self._due: list[tuple[int, bytes, int, int, Any]] = []  # a heap of when, encoded key, moment, number and key
         self._numbers = count()
         for time_ms, key in sorted(self._store, key=lambda moment: moment[0]):
-            self._moments[key].append(time_ms)
+            self._moments[self.order(key)].append(time_ms)
             self._wait_for(time_ms, key)
 
     def _closes_ms(self, moment_ms: int) -> int:
@@ -48,7 +48,7 @@ class SlidingWindows(WindowStep):
         if state is None and value is None:
             return NO_VALUE
         self._store[time_ms, key] = state
-        moments = self._moments[key]
+        moments = self._moments[self.order(key)]
         if is_new:
             insort(moments, time_ms)
             self._wait_for(time_ms, key)
@@ -58,7 +58,7 @@ class SlidingWindows(WindowStep):
 
     def _result(self, window: WindowKey) -> Result:
         moment_ms, key = window
-        moments, begin_ms = self._moments[key], moment_ms + 1 - self._size_ms
+        moments, begin_ms = self._moments[self.order(key)], moment_ms + 1 - self._size_ms
         inside = moments[bisect_left(moments, begin_ms) : bisect_right(moments, moment_ms)]
         state = merged(self._fold, [self._store[each, key] for each in inside])
         return Result(key, self._fold.result(state), begin_ms, moment_ms + 1)
@@ -73,13 +73,13 @@ class SlidingWindows(WindowStep):
     def _close_due(self) -> bool:
         before = len(self._due)
         while self._due and self._due[0][0] <= self.time_ms:
-            due_ms, _, moment_ms, _, key = heappop(self._due)
+            due_ms, encoded, moment_ms, _, key = heappop(self._due)
             if due_ms == self._closes_ms(moment_ms):
                 self._close((moment_ms, key))
                 continue
             del self._store[moment_ms, key]
-            moments = self._moments[key]
+            moments = self._moments[encoded]
             moments.remove(moment_ms)
             if not moments:
-                del self._moments[key]
+                del self._moments[encoded]
         return len(self._due) < before

@@ -55,7 +55,8 @@ class WindowStep(PlainStep):
         self._store: Store[WindowKey, Any] = parts.store(spec.store)
         self._changes: Store[WindowKey, tuple[int, int]] | None = spec.changes and parts.store(spec.changes)
         self._fold = spec.fold
-        self.order = key_order(spec.key)
+        self.order = key_order(spec.key, f"the store {spec.store.name}")
+        self._key_codec = spec.key
         self._grace_ms, self._keep_ms = (0, 0) if isinstance(kind, Counted) else (kind.grace_ms, kind.keep_ms)
         self._kept: defaultdict[int, list[WindowKey]] = defaultdict(list)  # closed windows, by the time of removal
         self.time_ms = parts.times.get(spec.store.name, self.time_ms)
@@ -71,6 +72,7 @@ class WindowStep(PlainStep):
         """See Step.feed."""
         self._counts.records += len(rows.values)
         self._parts.times[self._store.spec.name] = self.time_ms
+        rows = rows._replace(keys=copied_all(rows.keys))  # the indexes keep them
         if not self._ports.changes and not self._ports.periodic and self._add_all(rows):
             return
         outcomes, rows = self._results(list(zip(rows.times, rows.keys, rows.values, strict=True)), rows)
@@ -108,7 +110,7 @@ class WindowStep(PlainStep):
                 for given, time_ms in zip(late.headers, late.times, strict=True)
             ]
             for port in self._ports.late:
-                port.feed(late._replace(values=copied_all(late.values), headers=headers))
+                port.feed(late._replace(keys=copied_all(late.keys), values=copied_all(late.values), headers=headers))
 
     # --- results -----------------------------------------------------------------------------------------------------
 
@@ -164,11 +166,11 @@ class WindowStep(PlainStep):
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         """Return the open windows, each with the time of its newest record, or an earlier one if that is unknown."""
 
-    def pending(self, bit: int) -> dict[WindowKey, int]:
-        """Return the timestamps of the results that a port has not passed on. Windows of older releases count, too."""
+    def pending(self, bit: int) -> list[tuple[WindowKey, int]]:
+        """Return the windows whose results a port has not passed on, with timestamps. Also those of older releases."""
         assert self._changes is not None
         found = ((window, self._changes.get(window, (time_ms, bit))) for window, time_ms in self._open_windows())
-        return {window: time_ms for window, (time_ms, bits) in found if bits & bit}
+        return [(window, time_ms) for window, (time_ms, bits) in found if bits & bit]
 
     def passed_on(self, window: WindowKey, bit: int, time_ms: int) -> None:
         """Note that a port has passed on the present result of a window."""
