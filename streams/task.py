@@ -31,6 +31,12 @@ class Task:
         self._next: int | None = None
         self.committed: int | None = None
 
+    def insert_before(self, name: str, new: Step) -> None:
+        """Let the records for the step of this name pass another step first."""
+        new.outputs = tuple(step for step in self._steps if step.name == name)
+        for step in self._steps:
+            step.outputs = tuple(new if output.name == name else output for output in step.outputs)
+
     def feed(self, batch: Batch) -> None:
         """Handle records of one partition, in order."""
         if not batch.offsets:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
@@ -10,10 +10,10 @@ from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicN
 from ..app import App
 from ..client_parts import ProducerOutputs
 from ..repartition import ORDER
-from ..rows import Batch, Origin, batches_of
+from ..rows import Batch, Origin, Rows, batches_of
 from ..steps.counts import Counts
 from ..steps.failures import INCOMPLETE, Failures
-from ..steps.step import TaskParts
+from ..steps.step import Step, TaskParts
 from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 from ..task import Task
 
@@ -104,7 +104,8 @@ async def retry(client: Client, app: App, step: str | None = None) -> Retried:
     """Send the waiting dead letters, or those of one step, through their step again.
 
     Their results and the note that they were retried are one transaction. Letters that fail again are new dead letters.
-    Raises StepFailed, ConfigError if a step uses a store, and other OttlaErrors; nothing has changed then.
+    Raises StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors;
+    nothing has changed then.
     """
     letters = [await _completed(client, letter) for letter in await waiting_letters(client, app)]
     chosen = [letter for letter in letters if step in (None, letter.step) and letter.is_whole]
@@ -148,6 +149,33 @@ class _StatelessParts(TaskParts):
         )
 
 
+class _OncePerLetter(Step):
+    """Stands before the step of some letters, and notices a record that reaches it in several parts.
+
+    A letter has the input record, and does not say which of its parts has failed. The others must not be repeated.
+    """
+
+    def __init__(self, step: str, parts: TaskParts, batch: Batch) -> None:
+        super().__init__(f"letters for {step}", parts)
+        self._step = step
+        self._letters = Counter(batch.offsets)
+        self.refusal: ConfigError | None = None
+
+    def feed(self, rows: Rows) -> None:
+        """See Step.feed."""
+        for record in map(rows.origin, range(len(rows.values))):
+            self._letters[record.offset] -= 1
+            if self._letters[record.offset] < 0 and self.refusal is None:
+                self.refusal = ConfigError(
+                    f"the record {record.topic}-{record.partition} at offset {record.offset} reaches the step "
+                    f"{self._step} in several parts, so a retry would repeat those that have succeeded.",
+                    hint="A flat_map, process or merge before the step is the cause. Choose the letters of other steps "
+                    "with --step, and write a record with only the failed part to the input.",
+                )
+        if self.refusal is None:
+            self.pass_on(rows)
+
+
 class _Retry:
     """Runs single steps for dead letters."""
 
@@ -169,7 +197,11 @@ class _Retry:
                 parts = _StatelessParts(
                     self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
                 )
-                await self._handle(Task(app.graph, app.graph.unit_of(batch.topic), parts, step), batch)
+                task = Task(app.graph, app.graph.unit_of(batch.topic), parts, step)
+                task.insert_before(step, guard := _OncePerLetter(step, parts, batch))
+                await self._handle(task, batch)
+                if guard.refusal is not None:
+                    raise guard.refusal
         return sum(count.errors for count in counts.values())
 
     async def _handle(self, task: Task, batch: Batch) -> None:
