@@ -8,7 +8,7 @@ from ottla.client import Codec, ConfigError
 
 from .graph import PASSAGE, Graph, Node, Source
 from .options import Options, step_maker, step_name
-from .state.codecs import BYTES, ExactCodec
+from .state.codecs import BYTES, ExactCodec, format_of
 from .state.folds import Fold
 from .state.steps import KeyEncodeStep, KeyRestoreStep
 from .state.store import StoreSpec
@@ -116,6 +116,7 @@ class Building:
             stream = self._with(f"keys for {name}", partial(PlainStep, operation=MAP, function=_drop), self._types)
         self._graph.order_before(self._node)
         self._graph.passages.append(topic)
+        self._graph.formats[topic] = format_of(key), "" if without_values else format_of(value)
         if not commutes:
             self._graph.order(topic)
         if not isinstance(key, ExactCodec):

@@ -17,6 +17,7 @@ from .durations import duration_ms
 from .joins.everywhere import WholeSpec
 from .joins.views import VERSIONS
 from .names import check_name
+from .state.codecs import format_of
 from .state.expiry import WRITE_TIMES, ExpiryStep
 from .state.grouped import Grouped
 from .state.store import StoreSpec
@@ -62,6 +63,7 @@ class Graph:
         self.ordered: dict[str, StoreSpec] = {}
         self.stores: dict[str, StoreSpec] = {}
         self.changelogs: dict[str, str] = {}  # a topic whose records use a store, by the store's own topic
+        self.formats: dict[str, tuple[str, ...]] = {}  # of the keys and values, by internal topic
         self.tables: set[str] = set()
         self.whole: dict[str, WholeSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
@@ -95,8 +97,12 @@ class Graph:
         lends: bool = False,
         framing: Codec[Any] | None = None,
         ttl: Duration | None = None,
+        contents: Iterable[Codec[Any] | None] = (),
     ) -> StoreSpec:
-        """Describe a store: see StoreSpec. Raises ConfigError if there is one of this name."""
+        """Describe a store: see StoreSpec. Raises ConfigError if there is one of this name.
+
+        ``contents`` are the codecs of the program's keys and values, if ``key`` and ``value`` wrap them.
+        """
         check_name("the name of a store", name)
         if name in self.stores:
             raise ConfigError(f"there are two stores with the name {name}.", hint="Give each a name of its own.")
@@ -111,6 +117,7 @@ class Graph:
             lends=lends,
             framing=framing,
         )
+        self.formats[spec.changelog] = tuple(map(format_of, contents or (key, value)))
         if ttl is not None:
             ttl_ms, times = duration_ms("ttl", ttl), f"{name}{WRITE_TIMES}"
             write_times = self.add_store(times, None, codec_for(int), keeps_times=True, meaning="write times")

@@ -122,10 +122,15 @@ class Stream(Building, Generic[K, V]):
             make = partial(ProcessStep, function=function, specs=specs, on_error=on_error)
             return self._placed(specs)._with(name, make, Types(), specs)
         on_error_with_store("on_time", on_time, options)
-        codecs = timer_codecs(*self._codecs(f"{specs[0].name}{TIMERS}"))
+        contents = self._codecs(f"{specs[0].name}{TIMERS}")
         shown = ShownTimers(self._types.key)
         timers = self._graph.add_store(
-            f"{specs[0].name}{TIMERS}", *codecs, keeps_times=True, meaning="timers", grouped=shown
+            f"{specs[0].name}{TIMERS}",
+            *timer_codecs(*contents),
+            keeps_times=True,
+            meaning="timers",
+            grouped=shown,
+            contents=contents,
         )
         self._graph.follows_time = True
         placed = self._placed((*specs, timers))

@@ -94,7 +94,12 @@ def _with_stream(
     for side, stream in zip(("left", "right"), placed, strict=True):
         key, value = stream._codecs(f"{name}-{side}")
         spec = graph.add_store(
-            f"{name}-{side}", after_numbers(key), waiting_codec(value), keeps_times=True, meaning="join"
+            f"{name}-{side}",
+            after_numbers(key),
+            waiting_codec(value),
+            keeps_times=True,
+            meaning="join",
+            contents=(key, value),
         )
         graph.place_store(spec, str(stream._types.topic))
         stores.append(spec)

@@ -200,10 +200,17 @@ class GroupedTable(Generic[K, V]):
             return fold.result(entry[1])
 
         states = graph.add_store(
-            name, self._key, after_numbers(fold.codec), result=result, meaning=f"{fold.name} of a grouped table"
+            name,
+            self._key,
+            after_numbers(fold.codec),
+            result=result,
+            meaning=f"{fold.name} of a grouped table",
+            contents=(self._key, fold.codec),
         )
-        groups = graph.add_store(f"{name}-groups", changes._types.key, None, meaning="groups")
-        members = graph.add_store(f"{name}-members", None, None, meaning="members")
+        groups = graph.add_store(
+            f"{name}-groups", changes._types.key, None, meaning="groups", contents=(changes._types.key, self._key)
+        )
+        members = graph.add_store(f"{name}-members", None, None, meaning="members", contents=(self._key, value))
         grouping = Grouping(self._group_of, value, fold, subtract, groups, members, states)
         regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
         moved = changes._placed((groups,))._with(

@@ -219,7 +219,13 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
     key, value = stream._codecs(name)
     if history_ms:
         spec = graph.add_store(
-            name, key, versions_codec(value), result=lambda versions: versions[-1][1], meaning=VERSIONS, framing=FRAMING
+            name,
+            key,
+            versions_codec(value),
+            result=lambda versions: versions[-1][1],
+            meaning=VERSIONS,
+            framing=FRAMING,
+            contents=(key, value),
         )
     else:
         spec = graph.add_store(name, key, value, meaning="table", ttl=ttl)

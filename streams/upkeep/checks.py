@@ -18,6 +18,7 @@ from ..state.internal_topics import internal_configs, layout_of
 from ..state.loading import TIMES
 from ..state.store import StoreSpec
 from ..steps.topic_limits import broker_settings
+from .formats import changed_format, record_formats
 
 log = logging.getLogger("ottla.streams")
 
@@ -47,13 +48,14 @@ def trimmed_hint(app: App) -> str:
 
 
 async def check_start(client: Client, app: App, transactional_id: str) -> None:
-    """Raise the first reason for which a worker cannot start, and log what else the checks have found."""
+    """Raise the first reason for which a worker cannot start, or log what else was found and record its formats."""
     checks = Checks(client, app, transactional_id, START_VALUES_MAX)
     await checks.run()
     for refusal in checks.refusals:
         raise refusal.error
     for _, _, text in checks.warnings:
         log.warning("%s: %s", app.name, text)
+    await record_formats(client, app.graph, checks.roster)
 
 
 class Checks:
@@ -88,6 +90,7 @@ class Checks:
         await self._check_permissions()
         await self._check_name()
         self._check_meanings()
+        self._check_formats()
         if self._app.is_transactional:
             await self._check_internal_topics()
         await self._check_outputs()
@@ -228,6 +231,14 @@ class Checks:
                     hint="Give the new store another name, or begin anew with: ottla streams reset",
                 )
                 self._refuse("store", name, error, CHANGED)
+
+    def _check_formats(self) -> None:
+        subjects = {spec.changelog: ("store", name) for name, spec in self._graph.stores.items()}
+        for topic, (what, name) in (subjects | {topic: ("topic", topic) for topic in self._graph.passages}).items():
+            change = changed_format(self._graph, self.roster, topic)
+            if change and topic in self.present and not self._is_refused((what, name)):
+                hint = "Keep the type, give its store or step another name, or begin anew with: ottla streams reset"
+                self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
 
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):

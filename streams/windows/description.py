@@ -178,7 +178,9 @@ class Windowed(Generic[K, V]):
         state = after_numbers(fold.codec, numbers) if numbers else fold.codec
         key, meaning = stream._key_codec(name), f"{fold.name} in {kind.meaning}"
         shown = ShownWindows(key, kind, fold)
-        spec = stream._graph.add_store(name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown)
+        spec = stream._graph.add_store(
+            name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown, contents=(key, fold.codec)
+        )
         stream._graph.follows_time = True
         without_values, commutes = without_values and not isinstance(kind, Until), isinstance(kind, Fixed | Calendar)
         placed = stream._placed((spec,), without_values=without_values, commutes=commutes and fold.counts)

@@ -15,6 +15,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Count, Sum, session, sliding, tumbling
 from ottla.streams.state import internal_topics
 from ottla.streams.steps.topic_limits import TIMESTAMP
+from ottla.streams.upkeep.dead_letters import retry, waiting_letters
 from ottla.streams.upkeep.plan import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
 from ottla.streams.worker import Worker
 from tests.client.time_limit import limited
@@ -229,7 +230,7 @@ async def test_a_changed_class_and_a_trimmed_position_are_foreseen(servers: Loca
         said = await op.refused(release(("size", int, 0)), "store", "baskets", CHANGED)
         assert "cannot decode: 3 of 3 checked" in said
         assert "its value fails" in said
-        assert "its key fails" in await op.refused(release(("size", str, ""), key=int), "store", "baskets", CHANGED)
+        assert "keys of type str" in await op.refused(release(("size", str, ""), key=int), "store", "baskets", CHANGED)
         added = await plan(op.client, release(("size", str, "small"), ("count", int, 0)))
         assert added[-1] == ("store", "baskets", STAYS, "Stored values checked: 3.")
         await op.send("items", "a", partition=0)
@@ -296,3 +297,54 @@ async def test_missing_permissions_are_foreseen(tmp_path: Path, monkeypatch: pyt
                 async with op.running(app):
                     admin.task = op.task
                     assert await admin.until("may-out", 1) == [1]
+
+
+# --- changed types, and dead letters ---------------------------------------------------------------------------------
+
+
+@limited
+async def test_another_format_is_refused_although_it_decodes(servers: LocalCluster, tmp_path: Path) -> None:
+    def release(kind: type) -> App:
+        app = App("formats")
+        records = app.stream("formats-in", key=str, value=kind)
+        records.repartition().reduce("sums", max, value=kind).to("formats-out")
+        records.window(session(gap="1h")).reduce("visits", max, value=kind).final()
+        records.process(lambda *_: [], app.store("seen", key=kind, value=str), on_time=lambda *_: [])
+        records.join(app.stream("formats-other", key=str), max, within="1h", name="pairs")
+        return app
+
+    async with operator(servers, tmp_path) as op:
+        await op.send("formats-in", "a", 5)
+        await op.send("formats-other", "b", 5)
+        async with op.running(release(int)):
+            await op.until("formats-out", 1)
+        assert not [change for change in await plan(op.client, release(int)) if change.change in REFUSALS]
+        changed = {change[1] for change in await plan(op.client, release(float)) if change.change == CHANGED}
+        assert {"sums", "visits", "seen", "seen-timers", "pairs-left"} < changed
+        assert any(name.endswith("-repartition") for name in changed)
+        with pytest.raises(ottla.ConfigError, match="of type int, but this release needs float"):
+            await Worker(release(float), ",".join(servers), None, str(tmp_path)).run()
+
+
+@limited
+async def test_a_retry_repeats_no_part_of_a_record(servers: LocalCluster, tmp_path: Path) -> None:
+    def release(bad: int) -> App:
+        async def check(number: int) -> int:
+            return number + 0 // (number - bad)
+
+        app = App("parts", on_error="dead_letter")
+        records = app.stream("parts-in", key=str, value=int)
+        records.flat_map(lambda n: [n, n + 1]).map(check, name="several").to("parts-out")
+        records.flat_map(lambda n: [n]).map(check, name="one").to("parts-out")
+        return app
+
+    async with operator(servers, tmp_path) as op:
+        await op.send("parts-in", "a", 5)
+        async with op.running(release(5)):
+            await op.until("parts-out", 1)
+            while len(await waiting_letters(op.client, release(5))) < 2:
+                await asyncio.sleep(0.05)
+        with pytest.raises(ottla.ConfigError, match="reaches the step several in several parts"):
+            await retry(op.client, release(0), "several")
+        assert await retry(op.client, release(0), "one") == (1, 0)
+        assert await op.values("parts-out") == [5, 6]
