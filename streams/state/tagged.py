@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
-from functools import lru_cache, reduce
+from functools import cached_property, lru_cache, reduce
 from types import UnionType
 from typing import Any
 from uuid import UUID
@@ -222,6 +222,10 @@ def _made(kind: Any, *parts: Any) -> Any:
                 if field.is_required():
                     raise ValueError(f"{kind.__qualname__} has a new field {name} without a default")
                 given[name] = field.get_default(call_default_factory=True)
+        for name in given.keys() - kind.model_fields.keys():
+            if not isinstance(getattr(kind, name, None), cached_property):
+                del given[name]
+                parts[3].discard(name)
         for name, part in zip(MODEL_PARTS, parts, strict=True):
             object.__setattr__(made, name, part)
         return made

@@ -371,3 +371,11 @@ def test_an_attrs_object_reads_back_from_a_dictionary():
 def test_the_refusal_of_a_defaultdict_names_the_remedy():
     with pytest.raises(TypeError, match=r"Use defaultdict\(int\)"):
         store_codec(dict).encode(defaultdict(lambda: 0))
+
+
+def test_a_model_with_unset_fields_may_lose_a_field():
+    class Smaller(pydantic.BaseModel):
+        b: int = 0
+
+    back = store_codec(Smaller).decode(store_codec(Patch).encode(Patch(a=1)))
+    assert (vars(back), back.model_fields_set) == ({"b": 0}, set())
