@@ -75,8 +75,8 @@ class Program:
         raise AssertionError(f"it ended after {told}:\n{self._log.read_text()[-3000:]}")
 
     def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
+        with self._process:  # closes its pipes, and waits
+            self._process.kill()
 
     def stop(self) -> None:
         self._process.communicate("\n", timeout=TIMEOUT_S)
@@ -106,13 +106,14 @@ class Member:
     def __init__(self, target: Target) -> None:
         self.group = target.name("app")
         found = coordinator(target, self.group)
-        self._raw = Raw(f"{found.host}:{found.port}")
+        self._address = f"{found.host}:{found.port}"
 
     def join(self, *parts: Any, **changes: Any) -> tuple[int, list[int]]:
         """Return the error code, and the codes of the statuses."""
         request = dataclasses.replace(heartbeat(0, topology=topology(*parts)), group_id=self.group, **changes)
-        while (answer := self._raw.ask(request)).error_code in (14, 15, 16):
-            pass
+        with Raw(self._address) as raw:
+            while (answer := raw.ask(request)).error_code in (14, 15, 16):
+                pass
         return answer.error_code, sorted(status.status_code for status in answer.status or ())
 
 
