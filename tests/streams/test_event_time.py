@@ -11,9 +11,11 @@ from ottla.client import ConfigError, TransactionAborted
 from ottla.streams import App, Collect, Last, Record, StepFailed, Store, tumbling
 from ottla.streams.event_time import NEVER, IdlePolicy, InputProgress, PartitionTime, TimeContext
 from ottla.streams.figures import Figures
-from ottla.streams.repartition import IDLE, MARK
+from ottla.streams.repartition import IDLE, MARK, ORDER, ORDER_TIMES
+from ottla.streams.rows import Batch
 from ottla.streams.simulation.memory import MemoryLedger
 from ottla.streams.state import channels
+from ottla.streams.state.store import StoreSpec
 from ottla.streams.testing import BEGAN_MS, World
 
 MINUTE, DAY = 60_000, 86_400_000
@@ -198,6 +200,26 @@ def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
         stored = {record.key: record.value for record in world.records("ordered-all-pending-changelog")}
         assert len(stored) > 1
         assert [key for key, value in stored.items() if value is not None] == [b"times"]
+
+
+def test_a_chunk_that_is_partly_handled_goes_on_at_its_next_record() -> None:
+    store = Store[bytes, bytes](StoreSpec("pending", "pending-changelog", None, None))
+
+    def opened() -> tuple[channels.Channels, channels.Channel]:
+        store.commit()
+        found = channels.Channels("keys", {"in": 1}, {}, store, BEGAN_MS)
+        return found, found.all[0]
+
+    waiting, channel = opened()
+    for begin in (0, 3):
+        offsets, header = range(begin, begin + 3), ((ORDER, ORDER_TIMES.pack(0, 0, 0) + b"in 0"),)
+        waiting.add(Batch("keys", 0, offsets, offsets, [b"k"] * 3, [b"v"] * 3, [header] * 3), BEGAN_MS)
+    for offset in range(6):
+        waiting.save()
+        waiting, channel = opened()
+        assert channel.head[channels.OFFSET] == offset
+        waiting.remove(channel, 1)
+    assert list(store) == []
 
 
 def test_records_and_marks_of_an_older_release_are_handled_and_move_no_clock() -> None:
