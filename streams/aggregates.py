@@ -1,6 +1,7 @@
 """The figures that ``agg`` can calculate from the values of a key: numbers of them, sums, extremes and others.
 
 Each takes a field of the values, or a function of a value: ``Sum("amount")``, ``Max(len)``. The default is the value.
+As in PostgreSQL, Sum, Mean, Min, Max and Top ignore None, and NaN is larger than every number.
 """
 
 import math
@@ -87,7 +88,21 @@ def _size(value: Any) -> int | None:
 
 
 def _plus(total: Any, value: Any) -> Any:
-    return value if type(value) is timedelta and type(total) is int and not total else total + value
+    """Add two sums or values. The empty sum is 0, also among timedeltas."""
+    if type(value) is timedelta and type(total) is int and not total:
+        return value
+    return total if type(total) is timedelta and type(value) is int and not value else total + value
+
+
+def _rank(value: Any) -> tuple[int, Any]:
+    """Return the sort key of a value. NaN is above all numbers, and inside a tuple or list None is above NaN."""
+    if isinstance(value, float):
+        return (1, 0) if math.isnan(value) else (0, value)
+    if isinstance(value, tuple | list):
+        return 0, tuple(map(_rank, value))
+    if isinstance(value, Decimal) and value.is_nan():
+        return 1, 0
+    return (2, 0) if value is None else (0, value)
 
 
 def _total(packed: Any) -> Any:
@@ -122,11 +137,12 @@ class Sum(Aggregate):
 
     def add(self, state: Any, value: Any) -> Any:
         """See Aggregate.add."""
-        return _plus(state, self.of(value))
+        found = self.of(value)
+        return state if found is None else _plus(state, found)
 
     def merge(self, state: Any, other: Any) -> Any:
         """See Aggregate.merge."""
-        return state + other
+        return _plus(state, other)
 
     def unpacked(self, packed: Any) -> Any:
         """See Aggregate.unpacked."""
@@ -134,17 +150,18 @@ class Sum(Aggregate):
 
 
 class Mean(Aggregate):
-    """The arithmetic mean."""
+    """The arithmetic mean, which is None without values."""
 
     initial = (0, 0)
 
     def add(self, state: tuple[Any, int], value: Any) -> tuple[Any, int]:
         """See Aggregate.add."""
-        return _plus(state[0], self.of(value)), state[1] + 1
+        found = self.of(value)
+        return state if found is None else (_plus(state[0], found), state[1] + 1)
 
     def merge(self, state: tuple[Any, int], other: tuple[Any, int]) -> tuple[Any, int]:
         """See Aggregate.merge."""
-        return state[0] + other[0], state[1] + other[1]
+        return _plus(state[0], other[0]), state[1] + other[1]
 
     def result(self, state: tuple[Any, int]) -> float | None:
         """See Aggregate.result."""
@@ -200,7 +217,9 @@ class Min(_Chosen):
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
-        return min(_comparable(earlier, later))
+        if type(earlier) is int is type(later):  # the fast path
+            return min(earlier, later)
+        return earlier if later is None else min(_comparable(earlier, later), key=_rank)
 
 
 class Max(_Chosen):
@@ -208,11 +227,13 @@ class Max(_Chosen):
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
-        return max(_comparable(earlier, later))
+        if type(earlier) is int is type(later):  # the fast path
+            return max(earlier, later)
+        return earlier if later is None else max(_comparable(earlier, later), key=_rank)
 
 
 class First(_Chosen):
-    """The value that came first."""
+    """The first value that is not None."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
@@ -354,9 +375,11 @@ class Top(Aggregate):
         self._ties = ties
 
     def largest(self, ranked: Sequence[tuple[Any, Any]]) -> tuple[tuple[Any, Any], ...]:
-        """Return those pairs of rank and value that the figure keeps."""
-        found = sorted(ranked, key=lambda pair: pair[0], reverse=True)  # keeps the order of equal ones
-        tied = [pair for pair in found[self._n :] if pair[0] == found[self._n - 1][0]] if self._ties else []
+        """Return those pairs of rank and value that the figure keeps. A rank of None is left out."""
+        found = [pair for pair in ranked if pair[0] is not None]
+        found.sort(key=lambda pair: _rank(pair[0]), reverse=True)  # keeps the order of equal ones
+        rest = found[self._n :] if self._ties else []
+        tied = [pair for pair in rest if _rank(pair[0]) == _rank(found[self._n - 1][0])]
         return (*found[: self._n], *tied)
 
     def add(self, state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
