@@ -16,7 +16,7 @@ import msgspec
 
 from ottla.client import Codec, ConfigError
 
-from ..aggregates import Aggregate, Count, Mean, Sum, calculating
+from ..aggregates import Aggregate, calculating
 from ..building import UNKNOWN, Types, inferred
 from ..errors import OnError
 from ..graph import Node
@@ -29,6 +29,7 @@ from ..steps.operations import MAP, PROCESS
 from ..steps.plain import PlainStep
 from ..steps.step import TaskParts
 from ..windows.codecs import after_numbers
+from .reversible import reversible
 from .steps import UNSURE, Change
 from .table import Table
 from .views import Mapped, Newest
@@ -39,13 +40,6 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 W = TypeVar("W")
-
-SUBTRACTIONS: dict[type[Aggregate], Callable[[Aggregate, Any, Any], Any]] = {
-    Count: lambda figure, state, value: state - 1,
-    Sum: lambda figure, state, value: state - figure.of(value),
-    Mean: lambda figure, state, value: (state[0] - figure.of(value), state[1] - 1),
-}
-"""How to take a value out of the state of a figure."""
 
 
 class Grouping(NamedTuple):
@@ -172,18 +166,13 @@ class GroupedTable(Generic[K, V]):
 
     def agg(self, store: str, /, **figures: Aggregate) -> Table[K, dict[str, Any]]:
         """Calculate Count, Sum and Mean of the values of each group: ``agg("stock", total=Sum("amount"))``."""
-        fold = calculating(figures)
-        for name, figure in figures.items():
-            if type(figure) not in SUBTRACTIONS:
-                raise ConfigError(
-                    f"{name}={type(figure).__name__} cannot take back a value when the table changes.",
-                    hint="Use Count, Sum or Mean, or aggregate with a function that subtracts.",
-                )
+        meaning = calculating(figures).name
+        parts = {name: reversible(name, figure) for name, figure in figures.items()}
 
         def subtract(state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
-            pairs = zip(figures.values(), state, strict=True)
-            return tuple(SUBTRACTIONS[type(figure)](figure, each, value) for figure, each in pairs)
+            return tuple(part.subtract(each, value) for part, each in zip(parts.values(), state, strict=True))
 
+        fold = calculating(parts)._replace(name=meaning)
         return self._folded(store, fold, subtract, {})
 
     def _values(self, store: str) -> Codec[Any]:
