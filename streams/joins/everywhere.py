@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
-from ..errors import StepFailed
+from ..errors import StateRefused, StepFailed
 from ..rows import Batch
+from ..state.codecs import BYTES
 from ..topic_codecs import for_stores
 from ..values import copied
 
@@ -31,18 +32,22 @@ class WholeTable:
     def __init__(self, spec: WholeSpec) -> None:
         self._spec = spec
         self._key = None if spec.key in (codec_for(str), codec_for(int)) else for_stores(spec.key, "key")
+        self._plain = {codec_for(str): str, codec_for(int): int}.get(spec.key, bytes) if self._key is None else None
         self._data: dict[Any, Any] = {}  # by ``index_of``
         self._changed: dict[Any, int] = {}  # the number of the last change of each key, in order
         self.number = 0
 
     def index_of(self, key: Any) -> Any:
-        """Return what identifies a key: itself for str, int and bytes, and else its encoding, or None without one."""
-        if self._key is None or key is None:
+        """Return what identifies a key: itself for str, int and bytes, and else its encoding. Raises StateRefused."""
+        if key is None or type(key) is self._plain:
             return key
         try:
-            return self._key.encode(key)
-        except Exception:  # the codec may be the program's and raise anything; the table has no such key
-            return None
+            if self._key is not None:
+                return self._key.encode(key)
+            codec = self._spec.key or BYTES
+            return codec.decode(codec.encode(key))
+        except Exception as error:  # the codec may be the program's and raise anything
+            raise StateRefused(f"the table {self._spec.topic} cannot have the key {key!r:.100}: {error}") from error
 
     def get(self, key: Any, time_ms: int = 0) -> Any:
         """See View.get. The time does not matter."""
