@@ -12,7 +12,7 @@ from ..steps.operations import FLAT_MAP, MAP
 from ..steps.plain import PlainStep
 from ..steps.step import Step, TaskParts
 from ..values import copied
-from .views import END_OF_TIME, Joined, Mapped, Newest, VersionExpired, Versions, View, horizon_of
+from .views import END_OF_TIME, Joined, Mapped, Newest, VersionExpired, Versions, View, has_source, horizon_of
 
 UNSURE: Any = object()
 """The value before a change if it is not known, for example because a function fails for it. It equals no value."""
@@ -22,11 +22,15 @@ class Change(NamedTuple):
     """The value of a key in a table before and after a record. None means that there is none.
 
     ``is_newest`` is False for a record of a table with history whose key already has a later version.
+
+    ``is_repeat`` is True if a join has the same result as before. Streams do not get such a change, but stores do: they
+    may have the result of an earlier release's function.
     """
 
     before: Any
     after: Any
     is_newest: bool = True
+    is_repeat: bool = False
 
     def through(self, function: Callable[[Any], Any]) -> "Change":
         """Return the change of what a function makes of the values. Raises its errors for the new value only."""
@@ -35,7 +39,25 @@ class Change(NamedTuple):
             before = UNSURE if self.before is UNSURE else function(self.before)
         except Exception:  # ``on_error`` has handled it when that value was new
             before = UNSURE
-        return Change(before, after, self.is_newest)
+        return Change(before, after, self.is_newest, self.is_repeat)
+
+
+def _join_change(joined: Change, *, may_have_had_value: bool, stays_unmatched: bool) -> Change | None:
+    """Return what a join passes on, or None. ``joined.before`` comes from this release's functions, so it may be wrong.
+
+    ``may_have_had_value`` says whether any function could have given the key a value. ``stays_unmatched`` is True for
+    an update in an inner join that has no partner before and after it.
+    """
+    if joined.after is not None:
+        return joined._replace(is_repeat=joined.is_repeat or joined.before == joined.after)
+    if not may_have_had_value:
+        return None
+    return Change(UNSURE, None, is_repeat=joined.is_repeat or stays_unmatched)
+
+
+def _present(rows: Rows, changes: list[Change | None]) -> Rows:
+    """Return the rows with their changes as values, without those that have none."""
+    return rows._replace(values=changes).only([change is not None for change in changes])
 
 
 def with_values(step: Step, rows: Rows) -> Rows:
@@ -146,7 +168,10 @@ class ExpiringTableStep(TableStep):
 
 
 class TableMapStep(PlainStep):
-    """Passes on the changes of a table that is filtered or mapped, except those of keys that stay without a value."""
+    """Passes on the changes of a table that is filtered or mapped, except those of new keys that get no value.
+
+    The old result of a key is not known, since an earlier release may have had another function.
+    """
 
     store_access = "change"
 
@@ -154,7 +179,11 @@ class TableMapStep(PlainStep):
         self, name: str, parts: TaskParts, view: Callable[[TaskParts], Mapped], on_error: OnError | None
     ) -> None:
         function = view(parts).of
-        super().__init__(name, parts, MAP, lambda change: change.through(function), on_error)
+
+        def mapped(change: Change) -> Change:
+            return change._replace(before=None if change.before is None else UNSURE, after=function(change.after))
+
+        super().__init__(name, parts, MAP, mapped, on_error)
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -252,20 +281,31 @@ class TableJoinStep(PlainStep):
         self._view = view(parts)
         self._share_a_store = share_a_store
 
-    def _first_changed(self, row: tuple[Any, Change]) -> Change:
-        return self._changed(*row, self._view.other, self._view.combined)
+    def _first_changed(self, row: tuple[Any, Change]) -> Change | None:
+        key, change = row
+        joined, may_have_partner = self._changed(key, change, self._view.other, self._view.combined)
+        stays_unmatched = change.after is not None and not may_have_partner and not self._view.keeps_all
+        return _join_change(joined, may_have_had_value=change.before is not None, stays_unmatched=stays_unmatched)
 
-    def _other_changed(self, row: tuple[Any, Change]) -> Change:
-        return self._changed(*row, self._view.first, lambda other, value: self._view.combined(value, other))
+    def _other_changed(self, row: tuple[Any, Change]) -> Change | None:
+        key, change = row
+        view = self._view
+        joined, may_have_first = self._changed(key, change, view.first, lambda other, own: view.combined(own, other))
+        may_have_had_value = may_have_first and (change.before is not None or view.keeps_all)
+        return _join_change(joined, may_have_had_value=may_have_had_value, stays_unmatched=False)
 
-    def _changed(self, key: Any, change: Change, table: View, combined: Callable[[Any, Any], Any]) -> Change:
+    def _changed(
+        self, key: Any, change: Change, table: View, combined: Callable[[Any, Any], Any]
+    ) -> tuple[Change, bool]:
+        """Return the change of the join, and whether the next steps may have a result with a value of ``table``."""
         partner = table.get(key, END_OF_TIME)
         joined = change.through(lambda value: combined(value, partner))
-        if partner is None:  # it may have expired, and the next steps still have what was made of it
-            with self._parts.journal.without_expiry():
-                if table.get(key, END_OF_TIME) is not None:
-                    return joined._replace(before=UNSURE)
-        return joined
+        if partner is not None:
+            return joined, True
+        with self._parts.journal.without_expiry():  # the next steps have a value until its removal is passed on
+            if has_source(table, key):
+                return joined._replace(before=UNSURE), True
+        return joined, False
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -276,9 +316,9 @@ class TableJoinStep(PlainStep):
         self._counts.records += len(rows.values)
         self._function = self._first_changed if is_first else self._other_changed
         rows = newest_changes(rows)
-        changes = [Change(UNSURE, change.after) for change in rows.values] if self._share_a_store else rows.values
+        changes = [change._replace(before=UNSURE) for change in rows.values] if self._share_a_store else rows.values
         results, rows = self._results(list(zip(rows.keys, changes, strict=True)), rows)
-        self.pass_on(rows._replace(values=results).only([change.before != change.after for change in results]))
+        self.pass_on(_present(rows, results))
 
 
 class ForeignKeyStep(PlainStep):
@@ -307,22 +347,33 @@ class ForeignKeyStep(PlainStep):
         self._partners = parts.store(partners)
         self._seen = -1  # the number of the whole table's last change that was handled
 
-    def _changed(self, row: tuple[Any, Change]) -> Change:
-        key, change = row
+    def _changed(self, row: tuple[Any, Change, bool]) -> Change | None:
+        key, change, is_record = row
         old = self._partners.get(key)
         new = None if change.after is None else self._view.partner(key, change.after, END_OF_TIME)
         after = self._view.combined(change.after, new)
         before = Change(change.before, None).through(lambda value: self._view.combined(value, old)).before
         if old != new:
             Newest(self._partners).put(key, new, END_OF_TIME)
-        return Change(before, after)
+        elif not is_record:
+            return None
+        return _join_change(
+            Change(before, after, is_repeat=change.is_repeat and old == new),
+            may_have_had_value=change.before is not None,
+            stays_unmatched=change.after is not None and old is None and not self._view.keeps_all,
+        )
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
+        self._join(rows, is_record=True)
+
+    def _join(self, rows: Rows, *, is_record: bool) -> None:
+        """Handle changes of the first table, or without ``is_record`` its values whose partners may have changed."""
         self._counts.records += len(rows.values)
         rows = newest_changes(rows)
-        results, rows = self._results(list(zip(rows.keys, rows.values, strict=True)), rows)
-        self.pass_on(rows._replace(values=results).only([change.before != change.after for change in results]))
+        given = [(key, change, is_record) for key, change in zip(rows.keys, rows.values, strict=True)]
+        results, rows = self._results(given, rows)
+        self.pass_on(_present(rows, results))
 
     def tick(self) -> None:
         """See Step.tick. Looks for changes of the whole table."""
@@ -334,7 +385,8 @@ class ForeignKeyStep(PlainStep):
         if found:
             keys = [key for key, _ in found]  # a store iterates in the order of its encoded keys
             changes = [Change(value, value) for _, value in found]
-            self.feed(made_rows(self.name, keys, changes, [self._parts.now_ms()] * len(keys), [()] * len(keys)))
+            rows = made_rows(self.name, keys, changes, [self._parts.now_ms()] * len(keys), [()] * len(keys))
+            self._join(rows, is_record=False)
 
     def _if_affected(self, key: Any, changed: set[Any] | None) -> Any:
         """Return the value of a key if its partner may be among the changed keys of the whole table, or None."""

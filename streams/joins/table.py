@@ -59,7 +59,10 @@ class Table(Generic[K, V]):
 
     def changes(self) -> "Stream[K, V | None]":
         """Return the new value of each key that changes, or None if it was removed."""
-        return self._behind(partial(PlainStep, operation=MAP, function=lambda change: change.after))
+        make = partial(
+            PlainStep, operation=FLAT_MAP, function=lambda change: [] if change.is_repeat else [change.after]
+        )
+        return self._behind(make)
 
     def _behind(self, make: Callable[[str, TaskParts], Step]) -> "Stream[K, Any]":
         if self.node is None:

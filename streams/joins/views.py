@@ -156,6 +156,13 @@ class Mapped(NamedTuple):
         return None if value is None else self.function(value)
 
 
+def has_source(view: View, key: Any) -> bool:
+    """Return whether a key has a present value in the stored table from which a view takes its keys."""
+    while isinstance(view, Mapped | Joined):
+        view = view.source if isinstance(view, Mapped) else view.first
+    return view.get(key, END_OF_TIME) is not None
+
+
 FRAMING: Codec[Any] = FunctionCodec(msgspec.msgpack.encode, msgspec.msgpack.decode)
 """The codec of a key's versions with encoded values."""
 

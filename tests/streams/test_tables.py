@@ -1,8 +1,12 @@
 """Tables that are filtered, mapped and regrouped, and the borders of joins."""
 
+import math
 import operator
 import random
 from collections import defaultdict
+from datetime import timedelta
+from decimal import Decimal
+from fractions import Fraction
 
 import pytest
 
@@ -71,15 +75,111 @@ def test_derived_tables_equal_a_computation_over_the_present_values(seed):
         assert {name: dict(world.items(name)) for name in tables} == expected
 
 
-def test_a_filter_removes_a_key_once_and_a_group_changes_in_one_step():
+def test_a_filter_removes_only_keys_that_its_source_had_and_a_group_changes_in_one_step():
     app = App("test")
     numbers = app.table("in", key=str, value=int)
     numbers.filter(lambda number: number > 5).to("large")
     numbers.group_by(lambda number: number % 2, key=int).reduce("sums", operator.add, operator.sub).to("sums")
     with app.test() as world:
         send(world, *((time, "a", value) for time, value in enumerate((1, 7, 2, None))))
-        assert world.read("large") == [("a", 7), ("a", None)]
+        assert world.read("large") == [("a", 7), ("a", None), ("a", None)]
         assert world.read("sums") == [(1, 1), (1, 7), (1, None), (0, 2), (0, None)]
+
+
+DERIVED = {
+    "filter": lambda a, b, whole, f: a.filter(f),
+    "map": lambda a, b, whole, f: a.map(f),
+    "join": lambda a, b, whole, f: a.join(b, lambda one, _: f(one)),
+    "join from the right": lambda a, b, whole, f: b.join(a, lambda _, one: f(one)),
+    "left join": lambda a, b, whole, f: a.left_join(b, lambda one, _: f(one)),
+    "map, join": lambda a, b, whole, f: a.map(f).join(b, lambda one, _: one),
+    "join with a map": lambda a, b, whole, f: a.join(b.map(f), lambda _, other: other),
+    "a map joined with it": lambda a, b, whole, f: b.map(f).join(a, lambda other, _: other),
+    "foreign key": lambda a, b, whole, f: a.join(whole, lambda one, _: f(one), on=lambda _: "x"),
+    "filter, foreign key": lambda a, b, whole, f: a.map(f).join(whole, lambda one, _: one, on=lambda _: "x"),
+}
+
+
+@pytest.mark.parametrize("result", [None, 7])
+@pytest.mark.parametrize("kind", DERIVED)
+def test_updates_and_deletes_correct_the_results_of_an_earlier_function(kind, result):
+    app, results = App("test"), [1]
+    sources = [app.table(topic, key=str, value=int, everywhere=topic == "whole") for topic in ("in", "b", "whole")]
+    table = DERIVED[kind](*sources, lambda _: results[-1])
+    table.to("out", value=int)
+    table.map(int, value=int, store="stored")
+    table.group_by(lambda _: "g", key=str, value=int).count("members")
+    with app.test() as world:
+        send(world, (0, "x", 1), topic="whole")
+        world.advance("2s")
+        for topic in ("b", "in"):
+            send(world, (1, "updated", 1), (1, "deleted", 1), topic=topic)
+        assert present(world.read("out")) == dict(world.items("stored")) == {"updated": 1, "deleted": 1}
+        results.append(result)
+        world.crash()
+        send(world, (2, "updated", 2), (2, "deleted", None))
+        out = dict(world.read("out"))
+        assert out["deleted"] is None
+        if result is None:
+            assert out["updated"] is None
+        expected = {} if result is None else {"updated": 2 if kind == "filter" else result}
+        assert dict(world.items("stored")) == expected
+        assert world.get("members", "g") == (len(expected) or None)
+
+
+@pytest.mark.parametrize(
+    ("kept", "passing", "meanwhile"),
+    [
+        ((12.5, 3.0), (1e18,), 1e18),
+        ((0.0, 0.0), (0.1, 0.2), 0.1 + 0.2),
+        ((1.0, 2.0), (math.inf,), math.inf),
+        ((1.0, 2.0), (math.inf, -math.inf), math.nan),
+        ((1.0, 2.0), (math.nan,), math.nan),
+        ((1.0, 2.0), (-1e308, -1e308), -math.inf),
+        ((1, 2), (0.5, None), 3.5),
+        ((Decimal("1.10"), 2), (Decimal("1e30"), Decimal("0.001")), Decimal(f"{10**30 + 3}.101")),
+        ((Decimal("1.10"), 2), (Decimal("-Infinity"),), Decimal("-Infinity")),
+        ((Decimal("1.10"), 2), (Decimal("NaN"),), Decimal("NaN")),
+        ((Fraction(1, 3), 1), (Fraction(1, 3),), Fraction(5, 3)),
+        ((timedelta(1), timedelta(2)), (timedelta(4), None), timedelta(7)),
+    ],
+)
+def test_a_value_that_has_left_its_group_leaves_no_trace(kept, passing, meanwhile):
+    app, values = App("test"), (*kept, *passing)
+    groups = app.table("in", key=str, value=int).group_by(lambda _: "g", key=str)
+    groups.agg("figures", total=Sum(values.__getitem__), mean=Mean(values.__getitem__))
+    with app.test() as world:
+        send(world, *((0, str(place), place) for place in range(len(values))))
+        assert repr(world.get("figures", "g")["total"]) == repr(meanwhile)
+        world.crash()
+        send(world, *((1, str(place), None) for place in range(2, len(values))))
+        total = kept[0] + kept[1]
+        assert repr(world.get("figures", "g")) == repr({"total": total, "mean": total / 2})
+
+
+@pytest.mark.parametrize("wrong", ["1", 0.5, timedelta(1), Decimal("1e999999")])
+def test_a_group_refuses_what_it_cannot_add(wrong):
+    app, values = App("test", on_error="skip"), (Decimal(1), wrong, 2)
+    app.table("in", key=str, value=int).group_by(lambda _: "g", key=str).agg("sums", total=Sum(values.__getitem__))
+    with app.test() as world:
+        send(world, (0, "a", 0), (1, "b", 1), (2, "c", 2))
+        assert world.get("sums", "g") == {"total": 3}
+        assert world.dropped == {("store sums", "skipped"): 1}
+
+
+@pytest.mark.parametrize("of_table", [False, True])
+@pytest.mark.parametrize(("key", "wrong"), [("7", 7), (7, "7"), (b"7", "7"), (7.0, "7")])
+def test_a_key_of_the_wrong_type_for_a_whole_table_is_an_error(key, wrong, of_table):
+    app, keys = App("test", on_error="skip"), (key, wrong, None)
+    names = app.table("names", key=type(key), value=str, everywhere=True)
+    first = (app.table if of_table else app.stream)("in", key=str, value=int)
+    first.left_join(names, pair, on=keys.__getitem__).to("out")
+    with app.test() as world:
+        send(world, (0, key, "tea"), topic="names")
+        world.advance("2s")
+        send(world, (1, "a", 0), (1, "b", 1), (1, "c", 2))
+        assert world.read("out") == [("a", "0-tea"), ("c", "2-None")]
+        assert list(world.dropped.values()) == [1]
 
 
 def test_a_skipped_value_is_never_subtracted():
