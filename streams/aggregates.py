@@ -25,6 +25,7 @@ from .values import copied, copied_all, is_immutable
 
 NUMBER_BYTES = 32
 """The most that a number, or the frame around a figure's state, needs in a store."""
+_NUMBERS = int, float
 _WRITTEN_AS_TEXT = Decimal, date, time, timedelta, UUID, bytes
 
 Field = str | Callable[[Any], Any] | None
@@ -138,6 +139,8 @@ class Sum(Aggregate):
     def add(self, state: Any, value: Any) -> Any:
         """See Aggregate.add."""
         found = self.of(value)
+        if type(found) is type(state):  # the fast path
+            return state + found
         return state if found is None else _plus(state, found)
 
     def merge(self, state: Any, other: Any) -> Any:
@@ -217,8 +220,8 @@ class Min(_Chosen):
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
-        if type(earlier) is int is type(later):  # the fast path
-            return min(earlier, later)
+        if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
+            return later if later < earlier or earlier != earlier else earlier
         return earlier if later is None else min(_comparable(earlier, later), key=_rank)
 
 
@@ -227,8 +230,8 @@ class Max(_Chosen):
 
     def choose(self, earlier: Any, later: Any) -> Any:
         """See _Chosen.choose."""
-        if type(earlier) is int is type(later):  # the fast path
-            return max(earlier, later)
+        if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
+            return later if later > earlier or later != later else earlier
         return earlier if later is None else max(_comparable(earlier, later), key=_rank)
 
 
