@@ -82,13 +82,17 @@ class TakeJobsRequest(Message, tag="take_jobs"):
 
 
 class TakenJobs(Message):
-    """Neighbouring jobs that the worker has now. ``attempt`` begins at 1, and ``is_last`` marks the last one."""
+    """Neighbouring jobs that the worker has now. ``attempt`` begins at 1, and ``is_last`` marks the last one.
+
+    If these jobs may have killed a worker, ``together`` is the most jobs that this one should have at once with them.
+    """
 
     first: Offset
     last: Offset
     taking: int
     attempt: int
     is_last: bool = False
+    together: int = 0
 
 
 class TakeResult(Message):

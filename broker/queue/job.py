@@ -31,7 +31,8 @@ class Settled(Enum):
 class Job:
     """A job with a state of its own. One that nobody has taken yet needs no object; see also ``held_runs``.
 
-    ``until_s`` is the end of its lock; None while the answer with the job is on its way.
+    ``until_s`` is the end of its lock; None while the answer with the job is on its way. ``expiries`` is the number
+    of its locks that have ended unsettled, perhaps because the job killed its worker. It is not stored.
     """
 
     taking: int = 0
@@ -41,6 +42,7 @@ class Job:
     until_s: float | None = None
     member: str = ""
     reason: str = ""
+    expiries: int = 0
 
     @property
     def attempts(self) -> int:
@@ -49,13 +51,17 @@ class Job:
 
 
 class Taken(NamedTuple):
-    """Neighbouring jobs that a worker gets, with the same number of takings. ``attempt`` begins at 1."""
+    """Neighbouring jobs that a worker gets, with the same number of takings. ``attempt`` begins at 1.
+
+    ``together`` is the most jobs that the worker should have at once with one of these, or 0 for any number.
+    """
 
     first: Offset
     last: Offset
     taking: int
     attempt: int
     is_last: bool
+    together: int = 0
 
     @property
     def size(self) -> int:
@@ -64,7 +70,7 @@ class Taken(NamedTuple):
 
     def between(self, first: Offset, last: Offset) -> "Taken":
         """Return these of the jobs."""
-        return Taken(first, last, self.taking, self.attempt, self.is_last)
+        return Taken(first, last, *self[2:])
 
     def continues(self, before: "Taken") -> bool:
         """Return whether the jobs follow those of ``before`` and were taken as often."""

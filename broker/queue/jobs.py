@@ -60,6 +60,7 @@ class Jobs(JobStates):
 
     def _restore_one(self, offset: Offset, stored: JobRange, now_s: float, now_ms: int) -> None:
         job = self._jobs[offset] = Job(stored.taking, stored.uncounted)
+        job.expiries = max(0, job.attempts - stored.held)  # how its attempts have ended is not known
         if stored.state is Kept.DYING:
             self._die(offset, job, "")
         elif stored.held:
@@ -178,6 +179,7 @@ class Jobs(JobStates):
     ) -> list[Taken]:
         """Give up to ``count`` available jobs to a worker, the lowest offsets first.
 
+        A job whose locks have expired comes with few others, whoever takes it: see ``_together_after_expiries``.
         With ``careful``, each attempt from half of the limit on halves the number of jobs, and a last attempt comes
         alone. For some workers give up all their jobs because of a single one. ``batch_end`` returns the end of the
         batch with a job. Where it is given, the worker may get more jobs than it wants, if these complete a batch.
@@ -195,8 +197,10 @@ class Jobs(JobStates):
             if self._is_spent(job):
                 self._bury(offset, job, "it was tried as often as the group allows")
                 continue
+            allowed = together = _together_after_expiries(job, limits.attempts_max)
             if careful and job.attempts:
-                allowed = _together(job.attempts + 1, limits.attempts_max)
+                allowed = min(together or TOGETHER_MAX, _together(job.attempts + 1, limits.attempts_max))
+            if allowed:
                 if count - left >= allowed:
                     heappush(self._available, offset)
                     break
@@ -206,7 +210,7 @@ class Jobs(JobStates):
             job.stage, job.until_s, job.member = Stage.HELD, None, member
             self.held += 1
             self._change(offset)
-            taken.append(Taken(offset, offset, job.taking, job.attempts, job.attempts >= limits.attempts_max))
+            taken.append(Taken(offset, offset, job.taking, job.attempts, job.attempts >= limits.attempts_max, together))
             left -= 1
         return taken
 
@@ -379,6 +383,7 @@ class Jobs(JobStates):
                     self._end_later(job.until_s, (offset,))
                     continue
                 self.counts["timeout"] += 1
+                job.expiries += 1
                 self._fail(offset, job, now_ms, None, "its worker did not settle it in time")
         while self._times and self._times[0][0] <= now_ms:
             time_ms, offset = heappop(self._times)
@@ -431,6 +436,18 @@ class Jobs(JobStates):
         self._change(offset)
         self._make_available(offset, job, 0, now_ms)
         return True
+
+
+def _together_after_expiries(job: Job, attempts_max: int) -> int:
+    """Return how many jobs a worker may have at once with the next attempt of this one, or 0 for any number.
+
+    A worker that dies loses all its jobs, so each of them is suspected. One crash is ordinary. After the second, the
+    number halves with each attempt. The last one is alone, so only the job that kills its worker dies of that.
+    """
+    left = attempts_max - job.attempts - 1
+    if not job.expiries or (job.expiries == 1 and left):
+        return 0
+    return 1 << min(left, 6)
 
 
 def _together(attempt: int, attempts_max: int) -> int:

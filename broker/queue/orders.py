@@ -134,7 +134,7 @@ def take_now(
             handfuls.append(handful)
             left -= sum(each.size for each in handful.taken)
             size -= sum(map(len, handful.batches))
-            if order.careful and any(each.attempt > 1 for each in handful.taken):
+            if any(each.together or (order.careful and each.attempt > 1) for each in handful.taken):
                 break
     return handfuls, available
 

@@ -42,6 +42,24 @@ def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> 
     assert (jobs.counts["dead"], jobs.count_waiting(Offset(8))) == (1, 7)
 
 
+def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone() -> None:
+    jobs, sizes = jobs_with(20, ShareLimits(lock_s=1.0, attempts_max=5)), []
+    for second in range(0, 50, 10):
+        taken = jobs.take("worker", 20)
+        sizes.append((len(offsets_of(taken)), taken[0].together))
+        jobs.begin_locks(taken, second)
+        jobs.expire(second + 5, (second + 5) * 1000)
+    assert sizes == [(20, 0), (20, 0), (4, 4), (2, 2), (1, 1)]
+    assert (jobs.counts["dead"], jobs.count_waiting(Offset(20))) == (1, 19)
+
+
+def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:
+    jobs = jobs_with(8)
+    for job in offsets_of(jobs.take("worker", 8)):
+        jobs.settle(job, Settled.RETRY, 0.0, 0, taking=1)
+    assert [each.together for each in jobs.take("worker", 8)] == [0] * 8
+
+
 def test_locks_end_by_the_time_that_passes_and_not_by_the_clock_on_the_wall() -> None:
     jobs = jobs_with(1)
     taken = jobs.take("worker", 1)
@@ -76,7 +94,7 @@ def test_a_worker_may_get_a_few_more_jobs_that_complete_a_batch() -> None:
 
 
 def test_jobs_taken_together_can_be_settled_in_any_parts() -> None:
-    jobs = jobs_with(10)
+    jobs = jobs_with(10, ShareLimits(lock_s=10.0))
     (taken,) = jobs.take("worker", 10)
     jobs.begin_locks([taken], 0.0)
     assert jobs.acknowledge(Offset(4), Offset(5), taking=1, member="worker")
