@@ -85,8 +85,14 @@ def connect(
     """
     addresses = parse_servers(servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
-    login = None if credentials is None else Login(credentials, scheme_of(tls))
-    return Client(Cluster(addresses, clock=clock, chance=chance, login=login, tls=tls))
+
+    def cluster(clock: Clock | None = None, chance: Chance | None = None) -> Cluster:
+        login = None if credentials is None else Login(credentials, scheme_of(tls))
+        return Cluster(addresses, clock=clock, chance=chance, login=login, tls=tls)
+
+    client = Client(cluster(clock, chance))
+    client._crews = Crews(client.cluster, cluster)
+    return client
 
 
 class Client:

@@ -1,11 +1,14 @@
 """The worker of a queue in the blocking SDK (sync.py)."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
 
 from ..durations import Duration
 from ..queue import job as _job, queue as _queue
+from ..queue.runner import GRACE_S, check_handler, grace_of, stopped_by_sigterm
 from ..records import K, V
 from .threads import Background, blocking
 from .wrapper import Mirrored
@@ -45,8 +48,10 @@ class Queue(Mirrored, Generic[K, V]):
 
     def __init__(self, inner: _queue.Queue[K, V], background: Background) -> None:
         super().__init__(inner, background)
+        inner._may_block = False
         self.topics = inner.topics
         self.group = inner.group
+        self.outcomes = inner.outcomes
 
     @property
     def closed(self) -> bool:
@@ -61,18 +66,41 @@ class Queue(Mirrored, Generic[K, V]):
         return self
 
     def __next__(self) -> Job[K, V]:
-        return Job(self._background.run(self._inner.__anext__), self._background)
+        try:
+            return Job(self._background.run(self._inner.__anext__), self._background)
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def run(
-        self, handler: Callable[[Job[K, V]], object], *, concurrency: int = 10, timeout_s: Duration | None = None
+        self,
+        handler: Callable[[Job[K, V]], object],
+        *,
+        concurrency: int = 10,
+        timeout_s: Duration | None = None,
+        rate: float | None = None,
+        limit: int | None = None,
+        stop_on_sigterm: bool = False,
+        grace_s: Duration = GRACE_S,
     ) -> None:
-        """Call ``handler`` with each job, in up to ``concurrency`` threads, until Ctrl-C.
+        """Call ``handler`` with each job, in up to ``concurrency`` threads, until ``stop`` or Ctrl-C.
 
-        The rest is as in the asyncio version. A thread cannot be cancelled: after ``timeout_s`` the job counts as
-        failed, although its handler may go on.
+        The rest is as in the asyncio version. A thread cannot be cancelled: after ``timeout_s`` the job stays locked
+        until its handler returns, and then counts as failed.
         """
 
         def handle(job: _job.Job[Any, Any]) -> object:
             return handler(Job(job, self._background))
 
-        self._background.run(lambda: self._inner.run(handle, concurrency=concurrency, timeout_s=timeout_s))
+        check_handler(handler)
+        options = {"concurrency": concurrency, "timeout_s": timeout_s, "rate": rate, "limit": limit, "grace_s": grace_s}
+        with stopped_by_sigterm(partial(self._soon, self._inner._stop_by_signal)) if stop_on_sigterm else nullcontext():
+            self._background.run(lambda: self._inner.run(handle, **options))
+
+    def stop(self, *, grace_s: Duration | None = None) -> None:
+        """Take no more jobs, as in the asyncio version. Any thread or signal handler may call this."""
+        seconds = None if grace_s is None else grace_of(grace_s)
+        self._soon(partial(self._inner.stop, grace_s=seconds))
+
+    def _soon(self, function: Callable[..., object], *arguments: object) -> None:
+        if (loop := self._background.loop) is not None:
+            loop.call_soon_threadsafe(function, *arguments)

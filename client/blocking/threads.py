@@ -1,6 +1,6 @@
 """The threads of the blocking SDK: one for a client's event loop, and one for each consumer with callbacks.
 
-The SDK starts no other threads (decision 0013).
+Decision 0013 lists all threads of the SDK.
 """
 
 import asyncio
@@ -39,6 +39,11 @@ class Background:
         self._thread: threading.Thread | None = None
         self.stopped = False
         self._starting = threading.Lock()
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        """The loop, if it runs. This takes no lock, so a signal handler may use it."""
+        return self._loop
 
     def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine in the loop and wait for its result. Ctrl-C cancels it.

@@ -4,19 +4,22 @@ So twenty tasks with a queue each cost the brokers no more than one queue with t
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from ottla.log.environment.chance import new_id
 from ottla.protocol.jobs import GIVE_BACK
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
+from .job import Job
 from .taken import TakenJob
 from .taking import Taking
 from .topic import TopicOfJobs
+from .watchdog import Held, Watchdog
 
 CLOSE_S = 5.0
 """How long a worker that leaves waits for the answers to its last words."""
@@ -28,7 +31,8 @@ class Worker:
 
     ``idle_hands`` returns how many hands wait for a job, and ``wanted`` how many more jobs the worker can use, with
     those that it reads ahead. ``arrived`` gets jobs. ``fail`` is called with an error that ends all workers, and
-    ``open_again`` if the group has no progress in a partition, because that is new or the group was deleted.
+    ``open_again`` if the group has no progress in a partition, because that is new or the group was deleted. ``jobs``
+    returns those that the worker has, and ``may_block`` is set if the program runs code in the event loop.
     """
 
     idle_hands: Callable[[], int]
@@ -36,6 +40,8 @@ class Worker:
     arrived: Callable[[Sequence[TakenJob]], None]
     fail: Callable[[OttlaError], None]
     open_again: Callable[[], None]
+    jobs: Callable[[], Sequence[Job[Any, Any]]] = list
+    may_block: bool = False
 
 
 class Crew:
@@ -44,6 +50,10 @@ class Crew:
     def __init__(self, cluster: Cluster, topics: Sequence[TopicOfJobs], group: str, ended: Callable[[], None]) -> None:
         self._workers: dict[Worker, None] = {}  # the one that got jobs last is at the end
         self._ended = ended
+        self._topics = topics
+        self._group = group
+        self._clock = cluster.clock
+        self.lock_s = 30.0  # of the jobs that came last
         self.taking = Taking(
             cluster,
             topics,
@@ -71,11 +81,25 @@ class Crew:
         if is_last:
             await self.taking.close()
 
+    async def recall(self) -> None:
+        """Return when the cluster counts no job as held that the workers have given back, or do not know of yet."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_S):
+                await (self.taking.recall() if len(self._workers) == 1 else self.taking.all_answered())
+
+    def held(self) -> Iterator[Held]:
+        """Yield what the watchdog must keep. It calls this from its own thread."""
+        jobs = [job for worker in list(self._workers) for job in worker.jobs()]
+        for rank, topic in enumerate(self._topics):
+            locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.settling[rank].unanswered)
+            yield Held(topic.name, self._group, list(locks), self.lock_s, self.taking.waits(rank))
+
     def _wanted(self) -> int:
         return sum([max(0, worker.wanted()) for worker in self._workers])
 
     def _arrived(self, jobs: list[TakenJob]) -> None:
         """Give jobs to idle hands first, and then to those that read ahead. Jobs that nobody wants any more go back."""
+        self.lock_s = max(0.3, jobs[0].until_s - self._clock.monotonic())
         if len(self._workers) == 1:
             next(iter(self._workers)).arrived(jobs)
             return
@@ -103,17 +127,31 @@ class Crew:
 
 
 class Crews:
-    """The crews of one client."""
+    """The crews of one client. ``connect`` returns another view of the cluster, with which a watchdog renews locks."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, connect: Callable[[], Cluster] | None = None) -> None:
         self._cluster = cluster
+        self._connect = connect
         self._crews: dict[tuple[str, tuple[TopicOfJobs, ...]], Crew] = {}
+        self._watchdog: Watchdog | None = None
 
     def join(self, topics: Sequence[TopicOfJobs], group: str, worker: Worker) -> Crew:
         """Return the crew to which the worker belongs from now on."""
         key = (group, tuple(topics))
         crew = self._crews.get(key)
         if crew is None:
-            crew = self._crews[key] = Crew(self._cluster, key[1], group, partial(self._crews.__delitem__, key))
+            crew = self._crews[key] = Crew(self._cluster, key[1], group, partial(self._remove, key))
         crew.join(worker)
+        if worker.may_block and self._watchdog is None and self._connect is not None:
+            self._watchdog = Watchdog(self._held, self._connect)
+            self._watchdog.start()
         return crew
+
+    def _held(self) -> list[Held]:
+        return [held for crew in list(self._crews.values()) for held in crew.held()]
+
+    def _remove(self, key: tuple[str, tuple[TopicOfJobs, ...]]) -> None:
+        del self._crews[key]
+        if not self._crews and self._watchdog is not None:
+            self._watchdog.ended.set()
+            self._watchdog = None

@@ -105,7 +105,7 @@ class Job(JobFields[K, V]):
     logged, and the job is retried.
     """
 
-    __slots__ = ("_settles", "rank", "settled", "until_s")
+    __slots__ = ("_settles", "rank", "settled", "together", "until_s")
 
     def __init__(
         self,
@@ -116,6 +116,7 @@ class Job(JobFields[K, V]):
         last: bool,
         until_s: float,
         rank: int = 0,
+        together: int = 0,
     ) -> None:
         self.record = record  # as in JobFields, without the call: this is done for each job
         self.locked = locked
@@ -124,6 +125,7 @@ class Job(JobFields[K, V]):
         self._settles = settles
         self.until_s = until_s
         self.rank = rank  # the number of its topic, if the queue has several
+        self.together = together  # the most jobs that the worker may have at once with this one, or 0
         self.settled = False
 
     async def ack(self) -> None:
@@ -152,6 +154,8 @@ class Job(JobFields[K, V]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         if self.settled:
+            if isinstance(error, Exception):
+                log.error("%r was settled, and then its block failed.", self, exc_info=error)
             return isinstance(error, Exception)
         if error is None:
             await self.ack()
@@ -164,12 +168,27 @@ class Job(JobFields[K, V]):
     async def failed(self, error: Exception) -> None:
         """Settle the job as the exception of its worker says, and log it unless it was raised on purpose."""
         if isinstance(error, Reject):
-            await self.reject(str(error) or "rejected")
-        elif isinstance(error, Retry):
-            await self.retry(delay_s=error.delay_s, reason=str(error))
-        else:
-            log.error("%r failed.", self, exc_info=error)
-            await self.retry(reason=f"{type(error).__name__}: {error}")
+            await self.reject(describe(error, named=False) or "rejected")
+            return
+        if isinstance(error, Retry):
+            try:
+                delay_ms = delay_ms_of(error.delay_s)
+            except ConfigError as wrong:
+                error = wrong
+            else:
+                await self._settles.settle(self, RETRY, delay_ms, describe(error, named=False))
+                return
+        log.error("%r failed.", self, exc_info=error)
+        await self.retry(reason=describe(error))
+
+
+def describe(error: BaseException, *, named: bool = True) -> str:
+    """Return the message of any exception, with ``named`` behind the name of its type."""
+    try:
+        text = str(error)
+    except Exception:
+        text = "(its message cannot be shown)"
+    return f"{type(error).__name__}: {text}".removesuffix(": ") if named else text
 
 
 def delay_ms_of(delay_s: float | timedelta | None) -> int | None:

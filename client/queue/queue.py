@@ -1,12 +1,12 @@
 """A queue: a topic whose records are handed out one by one, to any number of workers."""
 
 import asyncio
-import inspect
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
@@ -17,12 +17,13 @@ from ..cluster.coordinator import GroupCoordinator
 from ..cluster.metadata import Cluster
 from ..consume.group_starts import GroupStart, start_of
 from ..consume.reader import Decoding, decoded
-from ..durations import Duration, seconds_of
-from ..errors import ConfigError, LockLost, OttlaError, TopicNotFound, error_for
+from ..durations import Duration
+from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from .crew import Crew, Crews, Worker
-from .job import Job
+from .job import Job, describe
+from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options, stopped_by_sigterm
 from .settling import Tell
 from .taken import TakenJob
 from .topic import TopicOfJobs
@@ -37,6 +38,8 @@ RENEWALS = 3
 """A lock is renewed after this part of its time."""
 UNUSED_S = 1.0
 """Jobs that were read ahead are given back if no free hand wants one during this time."""
+DRAIN_S = 10.0
+"""How long a worker takes no jobs, so that it can run one alone that may have killed another worker."""
 
 T = TypeVar("T")
 Handler = Callable[[Job[K, V]], Awaitable[object] | object]
@@ -70,7 +73,7 @@ class Queue(Generic[K, V]):
         self._coordinator = GroupCoordinator(cluster, group)
         self._crew: Crew | None = None  # None until the queue is open
         self._ready: deque[Job[K, V]] = deque()
-        self._waiting: deque[asyncio.Future[Job[K, V]]] = deque()
+        self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
         self._in_hand: dict[Job[K, V], float] = {}  # and since when
         self._current: Job[K, V] | None = None  # of an ``async for`` loop
         self._failure: OttlaError | None = None
@@ -78,7 +81,15 @@ class Queue(Generic[K, V]):
         self._opening: asyncio.Task[None] | None = None
         self._job_s = 1.0  # how long a worker has a job, on average
         self._moved_s = 0.0  # when jobs last came or were handed out
-        self._closed = False
+        self._closed = self._stopped = False
+        self._reads_ahead = self._may_block = True
+        self._suspects: set[Job[K, V]] = set()  # the jobs here that limit how many this worker may have
+        self._drains_to: int | None = None  # nothing is taken while more jobs run
+        self._drain_until_s = self._patient_until_s = 0.0
+        self._recalling: asyncio.Task[None] | None = None
+        self._runners: set[Runner] = set()
+        self.outcomes = Outcomes()  # of all calls of ``run``
+        self._source = JobSource(self._next_job, self._finish, partial(self._say, how=GIVE_BACK), {}, self.outcomes)
 
     @property
     def closed(self) -> bool:
@@ -93,7 +104,9 @@ class Queue(Generic[K, V]):
             raise OttlaError("the queue is closed.", code="OTTLA-CLOSED", hint="Make a new one.")
         found = [await self._find(topic) for topic in self.topics]
         await self._open()
-        self._worker = Worker(self._idle_hands, self._wanted, self._arrived, self._fail, self._open_again)
+        self._worker = Worker(
+            self._idle_hands, self._wanted, self._arrived, self._fail, self._open_again, self._jobs, self._may_block
+        )
         self._crew = self._crews.join(found, self.group, self._worker)
         self._renewing = asyncio.create_task(self._renew_forever(), name="ottla-renew-jobs")
         return self
@@ -126,13 +139,15 @@ class Queue(Generic[K, V]):
             and (kind is None or issubclass(kind, Exception))
         ):
             how = ACK if kind is None else RETRY
-            self._say(self._current, how, None, "" if error is None else f"{type(error).__name__}: {error}")
-        for job in (*self._in_hand, *self._ready):
+            self._say(self._current, how, None, "" if error is None else describe(error))
+        for job in self._jobs():
             self._say(job, GIVE_BACK)
         self._ready.clear()
         for waiting in self._waiting:
             waiting.cancel()
-        for task in (self._renewing, self._opening, *self._learning):
+        for runner in self._runners:
+            runner.cancel()
+        for task in (self._renewing, self._opening, self._recalling, *self._learning):
             if task is not None:
                 task.cancel()
         await self._crew.leave(self._worker)
@@ -159,15 +174,20 @@ class Queue(Generic[K, V]):
 
     # --- taking ------------------------------------------------------------------------------------------------------
 
+    def _jobs(self) -> list[Job[K, V]]:
+        return [*self._in_hand, *self._ready]
+
     def _idle_hands(self) -> int:
-        return len(self._waiting) - len(self._ready)
+        return min(self._wanted(), len(self._waiting) - len(self._ready))
 
     def _wanted(self) -> int:
         """Return how many more jobs are needed: one for each free hand, and what the hands finish in a moment."""
-        if self._closed or not (self._waiting or self._in_hand):
+        if self._closed or self._stopped or not (self._waiting or self._in_hand):
+            return 0
+        if self._suspects or (self._drains_to is not None and len(self._in_hand) > self._drains_to):
             return 0
         hands = len(self._waiting) + len(self._in_hand)
-        ahead = int(hands * AHEAD_S / self._job_s) if self._job_s < AHEAD_S else 0
+        ahead = int(hands * AHEAD_S / self._job_s) if self._job_s < AHEAD_S and self._reads_ahead else 0
         return len(self._waiting) + min(ahead, AHEAD_MAX) - len(self._ready)
 
     def _arrived(self, found: Sequence[TakenJob]) -> None:
@@ -184,14 +204,14 @@ class Queue(Generic[K, V]):
             await self._decoding.learn([job.record.key for job in found], [job.record.value for job in found])
         except OttlaError as error:
             log.warning("Jobs are given back, because their schemas are not known: %s", error)
-            for rank, lock, record, attempt, is_last, until_s in found:
+            for rank, lock, record, attempt, is_last, until_s, _ in found:
                 self._say(Job(self, record, lock, attempt, is_last, until_s, rank), GIVE_BACK)
         else:
             self._accept(found)
 
     def _accept(self, found: Sequence[TakenJob]) -> None:
-        for rank, lock, record, attempt, is_last, until_s in found:
-            job: Job[K, V] = Job(self, record, lock, attempt, is_last, until_s, rank)
+        for rank, lock, record, attempt, is_last, until_s, together in found:
+            job: Job[K, V] = Job(self, record, lock, attempt, is_last, until_s, rank, together)
             try:
                 made = decoded(self._decoding, record)
             except UndecodableRecord as error:
@@ -203,12 +223,41 @@ class Queue(Generic[K, V]):
                 continue
             job.record = made
             self._ready.append(job)
+            if together:
+                self._suspects.add(job)
         self._moved_s = self._cluster.clock.monotonic()
+        if self._stopped:
+            self._give_back_ready()
+        elif self._suspects:
+            self._isolate()
         self._hand_out()
+
+    def _isolate(self) -> None:
+        """Keep only as many jobs as the suspects allow, so that a job which kills this worker takes few with it.
+
+        A suspect that cannot begin because other jobs run is given back, since one of these might kill the worker. The
+        worker then takes nothing until enough have ended. If that takes too long, it lets the suspect wait instead.
+        """
+        now_s, ready = self._cluster.clock.monotonic(), sorted(self._ready, key=lambda job: job.together or inf)
+        running = [job.together for job in self._suspects if job in self._in_hand]
+        self._ready.clear()
+        limit = min(running, default=inf)
+        for job in ready:
+            count = len(self._in_hand) + len(self._ready) + 1
+            fits = count <= min(limit, job.together or inf) and len(self._ready) < len(self._waiting)
+            if job.together and not (fits or self._ready or running):
+                fits = now_s < self._patient_until_s
+                if not fits and self._drains_to is None:
+                    self._drains_to, self._drain_until_s = job.together - 1, now_s + DRAIN_S
+            if fits:
+                self._ready.append(job)
+                limit = min(limit, job.together or inf)
+            else:
+                self._say(job, GIVE_BACK)
 
     def _hand_out(self) -> None:
         now_s = self._cluster.clock.monotonic()
-        while self._ready and self._waiting:
+        while self._ready and self._waiting and not 0 < self._ready[0].together <= len(self._in_hand):
             waiting = self._waiting.popleft()
             if not waiting.done():
                 job = self._ready.popleft()
@@ -216,28 +265,48 @@ class Queue(Generic[K, V]):
                 self._moved_s = now_s
                 waiting.set_result(job)
 
+    def _check_open(self) -> None:
+        if self._crew is None or self._closed:
+            raise OttlaError("the queue is not open.", code="OTTLA-CLOSED", hint="Use it in `async with`.")
+
     async def take(self) -> Job[K, V]:
         """Return the next job. Waits for it without a timeout. Settle it with its methods, or use it in ``async with``.
 
-        Any number of tasks may do this at a time. Raises the error that ended the queue, such as TopicNotFound.
+        Any number of tasks may do this at a time. Raises the error that ended the queue, such as TopicNotFound, and
+        OTTLA-CLOSED after ``stop``.
         """
-        if self._crew is None or self._closed:
-            raise OttlaError("the queue is not open.", code="OTTLA-CLOSED", hint="Use it in `async with`.")
+        job = await self._next_job()
+        if job is None:
+            raise OttlaError("the queue is stopped.", code="OTTLA-CLOSED", hint="Make a new one.")
+        return job
+
+    async def _next_job(self) -> Job[K, V] | None:
+        """Return the next job, or None once the queue is stopped."""
+        if self._stopped:
+            return None
+        self._check_open()
+        assert self._crew is not None
         if self._failure is not None:
             raise self._failure
-        if self._ready and not self._waiting:
-            job = self._ready.popleft()
-            self._in_hand[job] = self._moved_s = self._cluster.clock.monotonic()
-            return job
-        waiting: asyncio.Future[Job[K, V]] = asyncio.get_running_loop().create_future()
+        if self._ready and not self._waiting and not self._suspects:
+            ready = self._ready.popleft()
+            self._in_hand[ready] = self._moved_s = self._cluster.clock.monotonic()
+            return ready
+        waiting: asyncio.Future[Job[K, V] | None] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiting)
         self._hand_out()
         self._crew.taking.wake()
         try:
-            return await waiting
+            job = await waiting
+            if job is not None and job.together:
+                await self._crew.recall()
+            return job
         except asyncio.CancelledError:
-            if waiting.done() and not waiting.cancelled() and waiting.exception() is None:
-                self._say(waiting.result(), GIVE_BACK)
+            if waiting.cancelled():
+                with suppress(ValueError):
+                    self._waiting.remove(waiting)
+            elif waiting.done() and waiting.exception() is None and (job := waiting.result()) and not job.settled:
+                self._say(job, GIVE_BACK)
             raise
 
     def __aiter__(self) -> Self:
@@ -248,7 +317,9 @@ class Queue(Generic[K, V]):
         if (before := self._current) is not None and not before.settled:
             self._current = None
             self._finish(before)
-        self._current = job = await self.take()
+        self._current = job = await self._next_job()
+        if job is None:
+            raise StopAsyncIteration
         return job
 
     def _finish(self, job: Job[K, V]) -> None:
@@ -263,6 +334,15 @@ class Queue(Generic[K, V]):
         since_s = self._in_hand.pop(job, None)
         if since_s is not None and how != GIVE_BACK:
             self._job_s += (self._cluster.clock.monotonic() - since_s - self._job_s) / 8
+        if self._suspects or self._drains_to is not None:
+            self._released(job)
+
+    def _released(self, job: Job[Any, Any]) -> None:
+        """Go on with the jobs that had to wait for this one."""
+        self._suspects.discard(job)
+        if self._drains_to is not None and len(self._in_hand) <= self._drains_to:
+            self._drains_to = None
+        asyncio.get_running_loop().call_soon(self._hand_out)
 
     def _say(
         self, job: Job[K, V], how: str, delay_ms: int | None = None, reason: str = "", tell: Tell | None = None
@@ -286,21 +366,33 @@ class Queue(Generic[K, V]):
         while True:
             now_s = clock.monotonic()
             self._give_back_unused(now_s)
-            held = [*self._in_hand, *self._ready]
+            self._limit_drain(now_s)
+            held = self._jobs()
             known = locks_s
             locks_s = {job: known[job] if job in known else max(0.3, job.until_s - now_s) for job in held}
             for job, lock_s in locks_s.items():
                 if job.until_s - now_s <= lock_s * (1 - 1 / RENEWALS):
                     job.until_s = now_s + lock_s
                     self._renew(job)
-            await asyncio.sleep(min([1.0, *(lock_s / 6 for lock_s in locks_s.values())]))
+            assert self._crew is not None
+            await asyncio.sleep(min([0.5, self._crew.lock_s / 6, *(lock_s / 6 for lock_s in locks_s.values())]))
 
     def _give_back_unused(self, now_s: float) -> None:
         """Let other workers have the jobs that were read ahead, if the present ones take longer than expected."""
-        if self._ready and now_s - self._moved_s > UNUSED_S:
+        if self._ready and now_s - self._moved_s > UNUSED_S and not self._suspects:
             self._job_s = max(self._job_s, UNUSED_S)
-            while self._ready:
-                self._say(self._ready.pop(), GIVE_BACK)
+            self._give_back_ready()
+
+    def _give_back_ready(self) -> None:
+        while self._ready:
+            self._say(self._ready.pop(), GIVE_BACK)
+
+    def _limit_drain(self, now_s: float) -> None:
+        """Take jobs again if the running ones are long. Otherwise every worker would wait for its longest job."""
+        if self._drains_to is not None and now_s > self._drain_until_s:
+            assert self._crew is not None
+            self._drains_to, self._patient_until_s = None, now_s + DRAIN_S
+            self._crew.taking.wake()
 
     def _renew(self, job: Job[K, V]) -> None:
         self._say(job, RENEW, tell=partial(self._renewed, job))
@@ -311,57 +403,72 @@ class Queue(Generic[K, V]):
         if job in self._ready:
             self._ready.remove(job)
         self._in_hand.pop(job, None)
+        self._released(job)
 
     # --- handlers ----------------------------------------------------------------------------------------------------
 
-    async def run(self, handler: Handler[K, V], *, concurrency: int = 10, timeout_s: Duration | None = None) -> None:
-        """Call ``handler`` with each job, for up to ``concurrency`` jobs at a time, until cancelled.
+    async def run(
+        self,
+        handler: Handler[K, V],
+        *,
+        concurrency: int = 10,
+        timeout_s: Duration | None = None,
+        rate: float | None = None,
+        limit: int | None = None,
+        stop_on_sigterm: bool = False,
+        grace_s: Duration = GRACE_S,
+    ) -> None:
+        """Call ``handler`` with each job, for up to ``concurrency`` jobs at a time, until stopped or cancelled.
 
         If the handler returns, the job is done. If it raises an exception, the job is tried again later, and after the
         last attempt it goes to the dead letters. Retry and Reject decide that by hand. A handler that is no coroutine
-        function runs in a thread. One that takes longer than ``timeout_s`` is cancelled, which counts as a failure.
+        function runs in a thread. One that takes longer than ``timeout_s`` fails; it is cancelled unless it is in a
+        thread. At most ``rate`` jobs begin per second, and the call returns after ``limit`` jobs.
+
+        After ``stop``, running jobs have ``grace_s`` to end. With ``stop_on_sigterm`` that signal calls ``stop``, and a
+        second one ends the grace period.
         """
-        if not callable(handler):
-            raise ConfigError(f"the handler is {handler!r:.100}.", hint="Give a function that takes a job.")
-        if isinstance(concurrency, bool) or not isinstance(concurrency, int) or not 0 < concurrency <= 10_000:
-            raise ConfigError(f"concurrency is {concurrency!r:.100}.", hint="Give a number from 1 to 10,000.")
-        limit_s = None if timeout_s is None else seconds_of("timeout_s", timeout_s)
-        is_async = inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(
-            getattr(handler, "__call__", None)  # noqa: B004
-        )
-        try:
-            async with asyncio.TaskGroup() as hands:
-                for _ in range(concurrency):
-                    hands.create_task(self._work(handler, limit_s, is_async))
-        except* OttlaError as errors:
-            raise errors.exceptions[0] from None
+        runner = Runner(self._source, handler, run_options(handler, concurrency, timeout_s, grace_s, rate, limit))
+        loop = asyncio.get_running_loop()
 
-    async def _work(self, handler: Handler[K, V], limit_s: float | None, is_async: bool) -> None:
-        while True:
-            job = await self.take()
+        def stop(seconds: float | None) -> None:
+            loop.call_soon_threadsafe(self._stop_by_signal, seconds)
+
+        self._check_open()
+        self._reads_ahead &= rate is None and limit is None
+        before = self.outcomes.interrupted
+        with stopped_by_sigterm(stop) if stop_on_sigterm else nullcontext():
+            self._runners.add(runner)
             try:
-                if limit_s is None:
-                    await _call(handler, job, is_async)
-                else:
-                    async with asyncio.timeout(limit_s):
-                        await _call(handler, job, is_async)
-            except asyncio.CancelledError:
-                if not job.settled:
-                    self._say(job, GIVE_BACK)
-                raise
-            except Exception as error:
-                if not job.settled:
-                    with suppress(LockLost):
-                        await job.failed(error)
-            else:
-                if not job.settled:
-                    self._finish(job)
+                await runner.run()
+            finally:
+                self._runners.discard(runner)
+            if count := self.outcomes.interrupted - before:
+                log.warning("Jobs that did not end within the grace period are given back: %d.", count)
+            assert self._crew is not None
+            await self._crew.recall()
 
+    def _stop_by_signal(self, grace_s: float | None) -> None:
+        if grace_s is None and self._in_hand:
+            log.warning("SIGTERM: waiting for the running jobs (%d). A second one stops at once.", len(self._in_hand))
+        self.stop(grace_s=grace_s)
 
-async def _call(handler: Handler[K, V], job: Job[K, V], is_async: bool) -> None:
-    result = handler(job) if is_async else await asyncio.to_thread(handler, job)
-    if inspect.isawaitable(result):
-        await result
+    def stop(self, *, grace_s: Duration | None = None) -> None:
+        """Take no more jobs, and give back those that were read ahead. Returns at once.
+
+        ``run`` returns and ``async for`` ends once the running jobs are done. ``run`` cancels those that exceed the
+        grace period, and gives them back. ``grace_s`` replaces its own, and a later call can shorten it.
+        """
+        seconds = None if grace_s is None else grace_of(grace_s)
+        self._stopped = True
+        if self._crew is not None and not self._closed:
+            self._give_back_ready()
+            self._recalling = self._recalling or asyncio.create_task(self._crew.recall(), name="ottla-recall")
+        while self._waiting:
+            if not (waiting := self._waiting.popleft()).done():
+                waiting.set_result(None)
+        for runner in self._runners:
+            runner.stop(seconds)
 
 
 def _warn(job: Job[Any, Any], error: OttlaError | None) -> None:

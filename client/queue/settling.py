@@ -96,7 +96,9 @@ class Settling:
     ) -> None:
         """Say something of a job. ``tell`` gets the outcome."""
         until_s = self._cluster.clock.monotonic() + GIVE_UP_S
-        word = Word(lock, how, tell, until_s, delay_ms, reason[:1000])
+        if reason:  # a message with a lone surrogate, as from a file name, could not be sent
+            reason = str(reason).encode(errors="backslashreplace").decode()[:1000]
+        word = Word(lock, how, tell, until_s, delay_ms, reason)
         self._open.add(word)
         self._words.append(word)
         self._wake()
@@ -124,6 +126,11 @@ class Settling:
                 word.tell(None if outcome is None else outcome(word.lock))
         self._open.difference_update(words)
         self._answered.set()
+
+    @property
+    def unanswered(self) -> list[Lock]:
+        """The locks of the jobs whose settlement the cluster has not confirmed."""
+        return [word.lock for word in list(self._open)]
 
     async def all_answered(self) -> None:
         """Return when every word is answered that was said until now."""

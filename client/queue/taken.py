@@ -19,12 +19,13 @@ class TakenJob(NamedTuple):
     attempt: int
     is_last: bool
     until_s: float
+    together: int = 0  # see TakenJobs
 
 
 def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s: float) -> Iterator[TakenJob]:
     """Return the jobs of one partition. Raises CorruptBatch."""
     about = {
-        offset: (taken.taking, taken.attempt, taken.is_last)
+        offset: (taken.taking, taken.attempt, taken.is_last, taken.together)
         for taken in result.jobs
         for offset in range(taken.first, taken.last + 1)
     }
@@ -32,5 +33,6 @@ def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s
     for batch in batches_in(part):
         batch.verify_crc()
         for record in batch.columns().rows(ConsumerRecord, topic, partition):
-            taking, attempt, is_last = about[record.offset]
-            yield TakenJob(rank, Lock(partition, record.offset, taking, made_ms), record, attempt, is_last, until_s)
+            taking, attempt, is_last, together = about[record.offset]
+            lock = Lock(partition, record.offset, taking, made_ms)
+            yield TakenJob(rank, lock, record, attempt, is_last, until_s, together)

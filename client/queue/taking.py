@@ -117,11 +117,20 @@ class Taking:
     async def finish(self) -> None:
         """Take no more jobs. Returns when everything that was said of those before is answered."""
         self.stopped = True
+        await self.recall()
+
+    async def recall(self) -> None:
+        """End the requests that wait for jobs. Returns when all requests and settlements have their responses."""
         await asyncio.gather(*map(self._stop_waiting, self._leaders.values()))
         while self._asked:
             self._returned.clear()
             await self._returned.wait()
         await self.all_answered()
+
+    def waits(self, rank: int) -> list[tuple[BrokerId, int]]:
+        """Return the brokers and ids of the requests that wait for jobs of a topic."""
+        leaders = (leader for leader in list(self._leaders.values()) if leader.source.rank == rank)
+        return [(leader.source.broker, wait_id) for leader in leaders if (wait_id := leader.wait_id)]
 
     async def all_answered(self) -> None:
         """Return when everything that was said of jobs until now is answered."""

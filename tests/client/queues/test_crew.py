@@ -48,7 +48,7 @@ class FakeQueue:
 
 
 def jobs(count):
-    return [SimpleNamespace(rank=0, lock=number) for number in range(count)]
+    return [SimpleNamespace(rank=0, lock=number, until_s=0.0) for number in range(count)]
 
 
 @pytest.fixture

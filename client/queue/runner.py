@@ -1,0 +1,411 @@
+"""Calls the handler of ``Queue.run`` for each job, and settles the job by its outcome.
+
+A runner has one task for each unit of concurrency. Whatever a handler does is the outcome of its job, and ends no task.
+A thread cannot be cancelled, so a plain handler keeps its job and its task until it returns, even after its timeout.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import logging
+import signal
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from math import inf
+from queue import SimpleQueue
+from typing import Any, NamedTuple
+
+from ..durations import Duration, seconds_of
+from ..errors import ConfigError, LockLost, OttlaError
+from .job import Job, describe
+
+log = logging.getLogger("ottla.client")
+
+GRACE_S = 25.0
+"""Kubernetes kills a process 30 s after SIGTERM, so unfinished jobs are given back before that."""
+CONCURRENCY_MAX = 10_000
+CANCEL_S = 6.0
+"""How long handlers have to clean up after their cancellation."""
+
+AnyJob = Job[Any, Any]
+JobId = tuple[str, int, int, int]
+"""The topic, the partition, the offset, and the birth of the group's progress there."""
+
+
+class RunOptions(NamedTuple):
+    """The checked arguments of ``Queue.run``."""
+
+    concurrency: int
+    timeout_s: float | None
+    grace_s: float
+    rate: float | None
+    limit: int | None
+
+
+@dataclass(slots=True)
+class Outcomes:
+    """How many calls of handlers have returned, have failed, and were given back unfinished."""
+
+    done: int = 0
+    failed: int = 0
+    interrupted: int = 0
+
+
+def run_options(
+    handler: object,
+    concurrency: int,
+    timeout_s: Duration | None,
+    grace_s: Duration,
+    rate: float | None,
+    limit: int | None,
+) -> RunOptions:
+    """Check the arguments of ``Queue.run``. Raises ConfigError."""
+    check_handler(handler)
+    if isinstance(concurrency, bool) or not isinstance(concurrency, int) or not 0 < concurrency <= CONCURRENCY_MAX:
+        raise ConfigError(f"concurrency is {concurrency!r:.100}.", hint="Give a number from 1 to 10,000.")
+    if rate is not None and (isinstance(rate, bool) or not isinstance(rate, int | float) or not 0 < rate < 1e9):
+        raise ConfigError(f"rate is {rate!r:.100}.", hint="Give the number of jobs per second, above 0.")
+    if limit is not None and (type(limit) is not int or limit < 1):
+        raise ConfigError(f"limit is {limit!r:.100}.", hint="Give a number of jobs from 1.")
+    limit_s = None if timeout_s is None else seconds_of("timeout_s", timeout_s)
+    return RunOptions(concurrency, limit_s, grace_of(grace_s), rate, limit)
+
+
+def grace_of(grace_s: Duration) -> float:
+    """Return a grace period, which may be 0, in seconds. Raises ConfigError."""
+    return seconds_of("grace_s", grace_s) if grace_s not in (0, "0", "0s", timedelta(0)) else 0.0
+
+
+def check_handler(handler: object) -> None:
+    """Refuse what cannot handle a job. Raises ConfigError."""
+    if not callable(handler):
+        raise ConfigError(f"the handler is {handler!r:.100}.", hint="Give a function that takes a job.")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise ConfigError("the handler is a generator, so a call would do nothing.", hint="Remove its yield.")
+
+
+def is_async(handler: object) -> bool:
+    """Return whether a call of the handler only creates a coroutine."""
+    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
+
+
+class JobSource(NamedTuple):
+    """The part of a queue that a runner uses.
+
+    ``next_job`` returns None once the queue is stopped. ``finish`` acknowledges a job without waiting, and
+    ``give_back`` returns one without counting the attempt. ``running`` tells for each handler that has not returned if
+    it succeeds.
+    """
+
+    next_job: Callable[[], Awaitable[AnyJob | None]]
+    finish: Callable[[AnyJob], None]
+    give_back: Callable[[AnyJob], None]
+    running: dict[JobId, "asyncio.Future[bool]"]
+    outcomes: Outcomes
+
+
+class Runner:
+    """One call of ``Queue.run``."""
+
+    def __init__(self, source: JobSource, handler: Callable[[AnyJob], object], options: RunOptions) -> None:
+        self._source = source
+        self._handler = handler
+        self._options = options
+        self._threads = None if is_async(handler) else _Threads()
+        self._loop = asyncio.get_running_loop()
+        self._task = asyncio.current_task()
+        self._cancels = 0 if self._task is None else self._task.cancelling()
+        self._is_over = False
+        self._turn = asyncio.Lock()  # with a rate, one task at a time takes a job
+        self._next_start_s = 0.0
+        self._stopped = asyncio.Event()
+        self._deadline: asyncio.TimerHandle | None = None
+        self._ended: asyncio.Future[None] = self._loop.create_future()
+        self._working = options.concurrency
+        self._left = inf if options.limit is None else options.limit  # the jobs that no task has asked for yet
+
+    def stop(self, grace_s: float | None) -> None:
+        """End the run after the running jobs, or after ``grace_s``. The source hands out no more jobs."""
+        self._stopped.set()
+        at_s = self._loop.time() + (self._options.grace_s if grace_s is None else grace_s)
+        if self._deadline is None or at_s < self._deadline.when():
+            if self._deadline is not None:
+                self._deadline.cancel()
+            self._deadline = self._loop.call_at(at_s, self._end)
+
+    def cancel(self) -> None:
+        """End the run with an error, because its queue is closed."""
+        self._is_over = True
+        self._end(OttlaError("the queue was closed while it ran.", code="OTTLA-CLOSED", hint="Stop it first."))
+
+    def _end(self, error: BaseException | None = None) -> None:
+        if not self._ended.done():
+            self._ended.set_result(None) if error is None else self._ended.set_exception(error)
+
+    async def run(self) -> None:
+        """Work until stopped or cancelled. Raises the error that has ended the queue."""
+        tasks = [asyncio.create_task(self._work(), name="ottla-job") for _ in range(self._options.concurrency)]
+        try:
+            await self._ended
+        finally:
+            self._is_over = True
+            if self._deadline is not None:
+                self._deadline.cancel()
+            for task in tasks:
+                task.cancel()
+            if self._threads is not None:
+                self._threads.close()
+            _, left = await asyncio.wait(tasks, timeout=CANCEL_S)
+            self._source.outcomes.interrupted += len(left)
+            if left:
+                log.warning("%d handlers have not ended %g s after their cancellation.", len(left), CANCEL_S)
+
+    @property
+    def _is_cancelled(self) -> bool:
+        """Whether a cancellation is that of the run, and not one that a handler has caused."""
+        return self._is_over or (self._task is not None and self._task.cancelling() > self._cancels)
+
+    # --- one task ----------------------------------------------------------------------------------------------------
+
+    async def _work(self) -> None:
+        take = self._source.next_job if self._options.rate is None else self._take_in_turn
+        task = asyncio.current_task()
+        assert task is not None
+        try:
+            while not self._is_over and self._left > 0:
+                self._left -= 1
+                job = None
+                try:
+                    if (job := await take()) is None:
+                        break
+                    await self._handle(job)
+                    if task.cancelling():
+                        await asyncio.sleep(0)  # so that it does not reach the next job
+                except asyncio.CancelledError:
+                    if self._is_cancelled:
+                        raise
+                    _uncancel()  # a handler has cancelled this task, and returned
+                    self._left += job is None
+        except Exception as error:
+            self._end(error)
+        self._working -= 1
+        if not self._working:
+            self._end()
+
+    async def _take_in_turn(self) -> AnyJob | None:
+        assert self._options.rate is not None
+        async with self._turn:
+            if (wait_s := self._next_start_s - self._loop.time()) > 0:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        await self._stopped.wait()
+            job = await self._source.next_job()
+            # Timers are a little late. That may be made up for, but idle time is not.
+            self._next_start_s = max(self._next_start_s, self._loop.time() - 0.005) + 1 / self._options.rate
+            return job
+
+    async def _handle(self, job: AnyJob) -> None:
+        try:
+            error = await self._call_once(job)
+        except BaseException:
+            if not job.settled:
+                self._source.outcomes.interrupted += 1
+                self._source.give_back(job)
+            raise
+        if error is None:
+            self._source.outcomes.done += 1
+            if not job.settled:
+                self._source.finish(job)
+            return
+        self._source.outcomes.failed += 1
+        if job.settled:
+            log.error("%r was settled, and then its handler failed.", job, exc_info=error)
+        else:
+            try:
+                await job.failed(error)
+            except OttlaError as problem:  # the lock ends, which counts the attempt
+                log.log(logging.DEBUG if isinstance(problem, LockLost) else logging.WARNING, "%r: %s", job, problem)
+
+    async def _call_once(self, job: AnyJob) -> Exception | None:
+        """Call the handler, unless it is still at an earlier delivery of this job and succeeds. Returns its error."""
+        running, name = self._source.running, (job.topic, job.partition, job.offset, job.locked.made_ms)
+        while (earlier := running.get(name)) is not None:
+            log.warning("%r waits for an earlier attempt, which has lost its lock and still runs.", job)
+            if await asyncio.shield(earlier):
+                return None
+        has_succeeded = running[name] = self._loop.create_future()
+
+        def returned(is_ok: bool) -> None:
+            del running[name]
+            has_succeeded.set_result(is_ok)
+
+        if self._threads is not None:
+            return await self._in_thread(self._threads, job, returned)
+        error: Exception | None = RuntimeError()
+        try:
+            error = await self._awaited(self._handler, job, self._options.timeout_s)
+            return error
+        finally:
+            returned(error is None)
+
+    async def _awaited(self, call: Callable[[AnyJob], Any], job: AnyJob, limit_s: float | None) -> Exception | None:
+        limit = None if limit_s is None else asyncio.timeout(limit_s)
+        try:
+            if limit is None:
+                await call(job)
+            else:
+                async with limit:
+                    await call(job)
+        except Exception as error:
+            return self._timeout(error) if limit is not None and limit.expired() else error
+        except asyncio.CancelledError as error:
+            if self._is_cancelled:
+                raise
+            _uncancel()
+            return _as_failure(error)
+        except BaseException as error:
+            is_ctrl_c = isinstance(error, KeyboardInterrupt) and (self._is_cancelled or _has_default_ctrl_c())
+            if is_ctrl_c or isinstance(error, GeneratorExit):
+                raise
+            return _as_failure(error)
+        return None
+
+    async def _in_thread(self, threads: "_Threads", job: AnyJob, returned: Callable[[bool], None]) -> Exception | None:
+        limit_s, began_s = self._options.timeout_s, self._loop.time()
+        outcome = threads.call(self._handler, job)
+        outcome.add_done_callback(lambda done: returned(done.result() == (None, None)))
+        is_late = not (await asyncio.wait([outcome], timeout=limit_s))[0]
+        if is_late:
+            log.warning(
+                "%r has exceeded its timeout, but a thread cannot be cancelled. It stays locked until its handler "
+                "returns, and then counts as failed. `ottla queue work --processes` can end a job.",
+                job,
+            )
+            await asyncio.wait([outcome])
+        result, error = outcome.result()
+        if is_late:
+            return self._timeout(error)
+        if error is not None:
+            return error if isinstance(error, Exception) else _as_failure(error)
+        if inspect.isawaitable(result):
+            left_s = None if limit_s is None else began_s + limit_s - self._loop.time()
+            return await self._awaited(lambda _: result, job, left_s)
+        return None
+
+    def _timeout(self, cause: BaseException | None) -> Exception:
+        error = TimeoutError(f"the handler took longer than {self._options.timeout_s:g} s")
+        error.__cause__ = cause
+        return error
+
+
+def _as_failure(error: BaseException) -> Exception:
+    """Return an ordinary exception for one such as SystemExit or CancelledError."""
+    failure = RuntimeError(f"the handler raised {describe(error)}")
+    failure.__cause__ = error
+    return failure
+
+
+def _uncancel() -> None:
+    task = asyncio.current_task()
+    while task is not None and task.uncancel():
+        pass
+
+
+def _has_default_ctrl_c() -> bool:
+    return signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+# --- threads ---------------------------------------------------------------------------------------------------------
+
+_Outcome = tuple[Any, BaseException | None]
+
+
+class _Threads:
+    """Calls functions in as many threads as there are calls.
+
+    They are daemon threads, unlike those of an executor, so a handler that hangs does not keep the process from ending.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._count = self._busy = 0
+
+    def call(self, function: Callable[[AnyJob], object], job: AnyJob) -> "asyncio.Future[_Outcome]":
+        """Begin a call. The future has its result and its exception."""
+        outcome: asyncio.Future[_Outcome] = self._loop.create_future()
+        context = contextvars.copy_context()
+
+        def call() -> None:
+            try:
+                result = context.run(function, job)
+                found: _Outcome = result if inspect.isawaitable(result) else None, None
+            except BaseException as error:
+                found = None, error
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._returned, outcome, found)
+
+        if self._busy == self._count:
+            threading.Thread(target=self._serve, name="ottla-job", daemon=True).start()
+            self._count += 1
+        self._busy += 1
+        self._calls.put(call)
+        return outcome
+
+    def _serve(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            del call  # it has the job
+
+    def _returned(self, outcome: "asyncio.Future[_Outcome]", found: _Outcome) -> None:
+        self._busy -= 1
+        outcome.set_result(found)
+
+    def close(self) -> None:
+        """End the threads after their calls."""
+        for _ in range(self._count):
+            self._calls.put(None)
+
+
+# --- signals ---------------------------------------------------------------------------------------------------------
+
+
+class _Sigterm:
+    """The handler of SIGTERM for all queues of the process that have asked for it."""
+
+    def __init__(self) -> None:
+        self.stops: list[Callable[[float | None], None]] = []
+        self.previous: Any = signal.SIG_DFL
+        self.count = 0
+
+    def __call__(self, number: int, frame: object) -> None:
+        self.count += 1
+        if self.count > 1:  # so that a third signal ends a process whose event loop is blocked
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        for stop in list(self.stops):
+            stop(None if self.count == 1 else 0.0)
+
+
+_sigterm = _Sigterm()
+
+
+@contextmanager
+def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
+    """Call ``stop`` with None at the first SIGTERM, and with a grace period of 0 at the second. Raises ConfigError."""
+    if threading.current_thread() is not threading.main_thread():
+        raise ConfigError("only the main thread gets signals.", hint="Call queue.stop() from your signal handler.")
+    if not _sigterm.stops:
+        _sigterm.count = 0
+        _sigterm.previous = signal.signal(signal.SIGTERM, _sigterm)
+    elif _sigterm.count:
+        stop(None)
+    _sigterm.stops.append(stop)
+    try:
+        yield
+    finally:
+        _sigterm.stops.remove(stop)
+        if not _sigterm.stops:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL if _sigterm.previous is None else _sigterm.previous)
