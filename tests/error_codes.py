@@ -182,7 +182,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "NOTHING-CAME NOTHING-LEFT": ("`ottla bench` had nothing to read.", "`ottla group seek`, or stop other members."),
     "PORT-IN-USE": ("Another process has the port.", "Stop it, or use `--http`, `--kafka` (`--base-...` for `dev`)."),
-    "PROGRAM-FAILED": ("A streams application's file raised an error.", "Correct the line that the message names."),
+    "PROGRAM-FAILED": (
+        "A streams application or a job's module raised an error.",
+        "Correct the line that the message names.",
+    ),
     "PYSYNCOBJ-CHANGED": ("PySyncObj is not the release that Ottla needs.", "Install Ottla again."),
     "DIRECTORY-COPIED": (
         "Two processes run on [copies of one data directory](operations.md#a-copied-disk), so neither votes.",

@@ -33,9 +33,12 @@ def queue_app() -> typer.Typer:
     )(_put)
     app.command(
         "work",
-        help="Run a program for each job, with the value as its standard input. Exit code 0: done. 65: given up, with "
-        "the last line of output as the reason. Others: tried again later.",
-        epilog=examples("ottla queue work jobs -g workers -c 8 -- ./resize.sh"),
+        help="Run a Python function or a program for each job. A program has the value as its standard input. Exit "
+        "code 0: done. 65: given up, with the last line of output as the reason. Others: tried again later.",
+        epilog=examples(
+            "ottla queue work jobs -g workers -c 8 -- ./resize.sh",
+            "ottla queue work jobs -g workers --processes 4 --timeout 5m tasks:resize",
+        ),
     )(_work)
     app.command(
         "dead",
@@ -92,23 +95,34 @@ def _put(
 
 def _work(
     topic: Topic,
-    program: Annotated[list[str], typer.Argument(metavar="-- PROGRAM [ARG]...", help="The program for each job.")],
+    program: Annotated[
+        list[str],
+        typer.Argument(metavar="-- PROGRAM [ARG]... | MODULE:FUNCTION", help="The program or function for each job."),
+    ],
     group: Group,
     concurrency: Annotated[
-        int, typer.Option("-c", "--concurrency", min=1, max=1000, metavar="N", help="Run up to N programs at a time.")
+        int, typer.Option("-c", "--concurrency", min=1, max=1000, metavar="N", help="Run up to N jobs at a time.")
     ] = 1,
+    processes: Annotated[
+        int | None, typer.Option(min=1, max=1000, metavar="N", help="Run the function in N processes, a job in each.")
+    ] = None,
     timeout: Annotated[
         float | None,
-        typer.Option(
-            metavar="S", parser=seconds, help="End a program after S seconds, or 5m. The job counts as failed."
-        ),
+        typer.Option(metavar="S", parser=seconds, help="A job fails after S seconds, or 5m. Its process is ended."),
+    ] = None,
+    rate: Annotated[float | None, typer.Option(metavar="N", help="Begin at most N jobs per second.")] = None,
+    grace: Annotated[
+        float | None,
+        typer.Option(metavar="S", parser=seconds, help="After SIGTERM, running jobs have S seconds (default: 25)."),
     ] = None,
     limit: Annotated[int | None, typer.Option("-n", "--limit", min=1, metavar="N", help="End after N jobs.")] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..records.queue_jobs import WorkOptions, work
 
-    work(servers, WorkOptions(topic, group, tuple(program), concurrency, timeout, limit))
+    options = WorkOptions(topic, group, tuple(program), concurrency, timeout, limit, processes, rate, grace)
+    if code := work(servers, options):
+        raise typer.Exit(code)
 
 
 def _dead(

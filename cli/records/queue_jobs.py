@@ -1,11 +1,13 @@
-"""`ottla queue put` and `ottla queue work`: sends jobs, and runs a program for each."""
+"""`ottla queue put` and `ottla queue work`: sends jobs, and runs a program or a function for each."""
 
 import asyncio
 import os
 import shutil
+import signal
+import threading
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, closing, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.protocol.jobs import DELIVER_AT
@@ -18,6 +20,9 @@ from .produce import ProduceOptions, produce
 if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.queue.job import Job
+    from ottla.client.queue.queue import Queue
+
+    from .job_process import ProcessPool
 
 GIVE_UP = 65
 """The exit code of a program that gives a job up (EX_DATAERR of sysexits.h)."""
@@ -35,6 +40,9 @@ class WorkOptions(NamedTuple):
     concurrency: int
     timeout_s: float | None
     limit: int | None
+    processes: int | None
+    rate: float | None
+    grace_s: float | None
 
 
 def put(servers: str, topic: str, delay_s: float | None, separator: str | None) -> None:
@@ -43,68 +51,99 @@ def put(servers: str, topic: str, delay_s: float | None, separator: str | None) 
     produce(servers, ProduceOptions(topic, separator, headers, None, "all", "none", False))
 
 
-def work(servers: str, options: WorkOptions) -> None:
-    """Run a program for each job, until Ctrl-C or the limit. Raises UsageProblem if there is no such program."""
-    if shutil.which(options.program[0]) is None:
-        hint = "Name a program, such as ./resize.sh, after --. It must be executable."
-        raise UsageProblem(f"{options.program[0]} is no program", hint=hint)
-    with_client(servers, lambda client: _Worker(options).run(client))
+def work(servers: str, options: WorkOptions) -> int:
+    """Run a program or a Python function for each job, until a signal or the limit. Returns the exit code.
+
+    Raises UsageProblem if there is no such program, and OTTLA-PROGRAM-FAILED if the function cannot be loaded.
+    """
+    from .job_process import TARGET, load_function
+
+    name, is_program = options.program[0], shutil.which(options.program[0]) is not None
+    if not is_program and not (len(options.program) == 1 and TARGET.fullmatch(name)):
+        hint = "Name an executable program after --, such as ./resize.sh, or a Python function as module:function."
+        raise UsageProblem(f"{name} is no program", hint=hint)
+    if options.processes is not None and is_program:
+        raise UsageProblem("--processes is for Python functions.", hint="Each job of a program has a process. Use -c.")
+    if options.processes is not None and options.concurrency not in (1, options.processes):
+        raise UsageProblem("each process runs one job at a time.", hint="Give either --processes or --concurrency.")
+    function = None if is_program or options.processes else load_function(name)
+    return with_client(servers, lambda client: _Worker(options, function).run(client))
 
 
 class _Worker:
-    def __init__(self, options: WorkOptions) -> None:
-        self._options = options
-        self._begun = self._done = self._failed = 0
-        self._over = asyncio.Event()
+    """One run of the command. Without a ``function`` here, a program or a child process does each."""
 
-    async def run(self, client: "Client") -> None:
+    def __init__(self, options: WorkOptions, function: Callable[[Any], Any] | None) -> None:
+        self._options = options
+        self._function = function
+        self._queue: Queue[bytes, bytes] | None = None
+        self._pool: ProcessPool | None = None
+        self._failure: Exception | None = None
+
+    async def run(self, client: "Client") -> int:
+        from ottla.client.queue.runner import GRACE_S
+
+        from .job_process import ProcessPool
+
         options = self._options
-        try:
-            async with client.queue(options.topic, group=options.group) as queue:
-                working = asyncio.ensure_future(
-                    queue.run(self._handle, concurrency=options.concurrency, timeout_s=options.timeout_s)
-                )
-                over = asyncio.ensure_future(self._over.wait())
-                try:
-                    await asyncio.wait([working, over], return_when=asyncio.FIRST_COMPLETED)
-                    if working.done():
-                        working.result()
-                finally:
-                    working.cancel()
-                    over.cancel()
-                    await asyncio.gather(working, over, return_exceptions=True)
-        finally:
-            talk(f"{counted(self._done, 'job')} done, {self._failed:,} failed.")
+        async with AsyncExitStack() as opened:
+            if options.processes is not None:
+                pool = ProcessPool(options.program[0], options.processes, options.timeout_s)
+                self._pool = await opened.enter_async_context(pool)
+            queue = self._queue = client.queue(options.topic, group=options.group)
+            opened.callback(
+                lambda: talk(f"{counted(queue.outcomes.done, 'job')} done, {queue.outcomes.failed:,} failed.")
+            )
+            await opened.enter_async_context(queue)
+            if threading.current_thread() is threading.main_thread():
+                asyncio.get_running_loop().remove_signal_handler(signal.SIGTERM)  # which would cancel everything
+            await queue.run(
+                self._function or self._handle,
+                concurrency=options.processes or options.concurrency,
+                timeout_s=None if self._pool else options.timeout_s,  # the start of a process does not count
+                rate=options.rate,
+                limit=options.limit,
+                stop_on_sigterm=threading.current_thread() is threading.main_thread(),
+                grace_s=GRACE_S if options.grace_s is None else options.grace_s,
+            )
+        if self._failure is not None:
+            raise self._failure
+        return 128 + signal.SIGTERM if queue.outcomes.interrupted else 0
 
     async def _handle(self, job: "Job[bytes, bytes]") -> None:
-        from ottla.client.queue.job import Reject
+        from ottla.client.queue.job import Reject, Retry
 
-        if self._options.limit is not None and self._begun >= self._options.limit:
-            await asyncio.Event().wait()  # until the run is cancelled, which gives the job back
-        self._begun += 1
-        code, said = await self._call(job)
-        if code == 0:
-            self._done += 1
-            await job.ack()
-        else:
-            self._failed += 1
-        self._over_at_limit()
-        if code == GIVE_UP:
-            raise Reject(said or f"exit code {code}")
-        if code:
-            await job.retry(reason=f"exit code {code}: {said}" if said else f"exit code {code}")
+        from .job_process import NotLoaded, ending_of
 
-    def _over_at_limit(self) -> None:
-        if self._options.limit is not None and self._done + self._failed >= self._options.limit:
-            asyncio.get_running_loop().call_soon(self._over.set)
+        if self._pool is None:
+            code, said = await self._call(job)
+            if code == GIVE_UP:
+                raise Reject(said or ending_of(code))
+            if code:
+                raise Retry(f"{ending_of(code)}: {said}" if said else ending_of(code))
+            return
+        try:
+            await self._pool.call(job)
+        except (TimeoutError, ChildProcessError) as error:
+            talk(f"{job!r} failed: {error}.")
+            raise Retry(str(error)) from error
+        except NotLoaded as error:  # no fault of the job, which is given back at the end of the grace period
+            assert self._queue is not None
+            self._failure = error
+            self._queue.stop()
+            await asyncio.Event().wait()
 
     async def _call(self, job: "Job[bytes, bytes]") -> tuple[int, str]:
         """Run the program. Returns its exit code and the last line that it wrote to standard error."""
+        from .job_process import die_with_parent
+
         process = await asyncio.create_subprocess_exec(
             *self._options.program,
             stdin=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             env={**os.environ, **_environment(job)},
+            start_new_session=True,  # a signal for the worker's process group must not interrupt it
+            preexec_fn=die_with_parent,
         )
         assert process.stdin is not None
         assert process.stderr is not None
@@ -142,12 +181,14 @@ def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """End a program whose job was taken away from it."""
-    if process.returncode is None:
-        process.terminate()
-        try:
+    """End a program whose job was taken away from it, and the processes that it has started."""
+    from .job_process import signal_group
+
+    signal_group(process, signal.SIGTERM)
+    try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(END_S):
                 await process.wait()
-        except TimeoutError:
-            process.kill()
-            await process.wait()
+    finally:
+        signal_group(process, signal.SIGKILL)
+    await process.wait()

@@ -1,0 +1,278 @@
+"""The Python functions of `ottla queue work`: loads one, and calls it in child processes.
+
+A child gets one job at a time over a socket, and responds with the outcome. Both are pickled, behind their length.
+It is in a session of its own, so only its parent signals it, and a kill reaches the processes that it has started.
+"""
+
+import asyncio
+import ctypes
+import importlib
+import importlib.util
+import inspect
+import os
+import pickle
+import re
+import signal
+import socket
+import struct
+import sys
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from functools import reduce
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from ottla.client.errors import OttlaError
+from ottla.client.queue.job import JobFields, Reject, Retry, describe
+from ottla.client.queue.runner import check_handler
+
+TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
+"""``module:function`` or ``file.py:function``."""
+LENGTH = struct.Struct(">Q")
+READY, DONE, FAILED, RETRY, REJECT = range(5)
+EXIT_S = 5.0
+"""How long an idle child has for its exit handlers."""
+PR_SET_PDEATHSIG = 1
+_prctl = ctypes.CDLL(None).prctl if sys.platform == "linux" else None
+
+
+class NotLoaded(OttlaError):
+    """The function cannot be imported."""
+
+    code = "OTTLA-PROGRAM-FAILED"
+
+
+def die_with_parent() -> None:
+    """Let Linux kill this process when its parent ends, so that a job does not run on while another worker has it."""
+    if _prctl is not None:
+        _prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
+
+
+def signal_group(process: asyncio.subprocess.Process, number: int) -> None:
+    """Signal a child that leads a session, and the processes that it has started."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(process.pid, number)
+
+
+def load_function(target: str) -> Callable[[Any], Any]:
+    """Import a handler. Modules are also searched in the current directory. Raises NotLoaded and ConfigError."""
+    place, _, name = target.rpartition(":")
+    try:
+        found: Callable[[Any], Any] = reduce(getattr, name.split("."), _load_module(place))
+    except (Exception, SystemExit) as error:
+        frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
+        line = f" ({frames[-1].filename}:{frames[-1].lineno})" if frames else ""
+        raise NotLoaded(f"{target} cannot be loaded: {describe(error)}{line}.") from error
+    check_handler(found)
+    return found
+
+
+def _load_module(place: str) -> Any:
+    if not place.endswith(".py"):
+        sys.path.insert(0, os.getcwd())
+        return importlib.import_module(place)
+    path = Path(place).resolve()
+    sys.path.insert(0, str(path.parent))
+    spec = importlib.util.spec_from_file_location(path.stem, path)
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules.setdefault(path.stem, module)  # json.py must not replace json
+    spec.loader.exec_module(module)
+    return module
+
+
+def ending_of(code: int) -> str:
+    """Return the words for the exit status of a process."""
+    if code >= 0:
+        return f"exit code {code}"
+    with suppress(ValueError):
+        return f"killed by {signal.Signals(-code).name}"
+    return f"killed by signal {-code}"
+
+
+# --- the parent ------------------------------------------------------------------------------------------------------
+
+
+class _Child:
+    """One process with the loaded function."""
+
+    def __init__(
+        self, process: asyncio.subprocess.Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        self.process = process
+        self._reader = reader
+        self._writer = writer
+
+    @classmethod
+    async def start(cls, target: str) -> "_Child":
+        """Return a child that is ready for a job. Raises NotLoaded."""
+        own, other = socket.socketpair()
+        with other:
+            command = sys.executable, "-P", "-m", __name__, target, str(other.fileno())
+            options: dict[str, Any] = {"pass_fds": (other.fileno(),), "start_new_session": True}
+            process = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.DEVNULL, **options)
+        child = cls(process, *await asyncio.open_connection(sock=own))
+        try:
+            response = await child.response()
+            if response is None or response[0] != READY:
+                raise NotLoaded(response[1] if response else f"{target} cannot be loaded: {await child.kill()}.")
+        except BaseException:
+            await child.kill()
+            raise
+        return child
+
+    def send(self, fields: JobFields[Any, Any]) -> None:
+        """Begin a job."""
+        data = pickle.dumps((fields.record, fields.locked, fields.attempt, fields.last_attempt))
+        with suppress(ConnectionError, RuntimeError):  # it has just died, which ``response`` reports
+            self._writer.writelines((LENGTH.pack(len(data)), data))
+
+    async def response(self) -> tuple[int, str, Any] | None:
+        """Return the next message, or None if the process ends first. Its own children may keep the socket open."""
+        waits = asyncio.ensure_future(self._read()), asyncio.ensure_future(self.process.wait())
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(waits, timeout=0 if waits[0].done() and waits[0].result() else 0.2)
+            return waits[0].result() if waits[0].done() else None
+        finally:
+            for wait in waits:
+                wait.cancel()
+
+    async def _read(self) -> Any:
+        with suppress(asyncio.IncompleteReadError, ConnectionError):
+            [size] = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))
+            return pickle.loads(await self._reader.readexactly(size))
+        return None
+
+    async def kill(self) -> str:
+        """End the process at once. Returns how it has ended."""
+        signal_group(self.process, signal.SIGKILL)
+        self._writer.close()
+        return ending_of(await self.process.wait())
+
+    async def close(self) -> None:
+        """End an idle process."""
+        self._writer.close()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(EXIT_S):
+                await self.process.wait()
+        await self.kill()
+
+
+class ProcessPool:
+    """Calls a function in ``size`` processes. One that dies, or exceeds ``timeout_s``, is replaced."""
+
+    def __init__(self, target: str, size: int, timeout_s: float | None) -> None:
+        self._target = target
+        self._size = size
+        self._timeout_s = timeout_s
+        self._idle: list[_Child] = []
+
+    async def __aenter__(self) -> "ProcessPool":
+        """Start all processes. Raises NotLoaded."""
+
+        async def add() -> None:
+            self._idle.append(await _Child.start(self._target))
+
+        try:
+            errors = await asyncio.gather(*(add() for _ in range(self._size)), return_exceptions=True)
+            for error in filter(None, errors):
+                raise error
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        idle, self._idle = self._idle, []
+        await asyncio.gather(*(child.close() for child in idle))
+
+    async def call(self, job: JobFields[Any, Any]) -> None:
+        """Run a job. Raises Retry or Reject with the reason if it fails. Cancelling kills its process.
+
+        Also raises TimeoutError, ChildProcessError if the process dies, and NotLoaded if a new one cannot start.
+        """
+        child = await self._free_child()
+        try:
+            child.send(job)
+            async with asyncio.timeout(self._timeout_s):
+                response = await child.response()
+        except TimeoutError:
+            await child.kill()
+            raise TimeoutError(f"the job took longer than {self._timeout_s:g} s, so its process was killed") from None
+        except BaseException:
+            await child.kill()
+            raise
+        if response is None:
+            raise ChildProcessError(f"the job's process has ended: {await child.kill()}")
+        self._idle.append(child)
+        outcome, reason, delay_s = response
+        if outcome != DONE:
+            raise Reject(reason) if outcome == REJECT else Retry(reason, delay_s=delay_s)
+
+    async def _free_child(self) -> _Child:
+        while self._idle:
+            child = self._idle.pop()
+            if child.process.returncode is None:
+                return child
+            await child.kill()
+        return await _Child.start(self._target)
+
+
+# --- the child -------------------------------------------------------------------------------------------------------
+
+
+def _serve(target: str, stream: BinaryIO) -> None:
+    def respond(*message: object) -> None:
+        for output in (sys.stdout, sys.stderr):
+            with suppress(OSError, ValueError):
+                output.flush()
+        data = pickle.dumps(message)
+        stream.write(LENGTH.pack(len(data)) + data)
+        stream.flush()
+
+    try:
+        function = load_function(target)
+    except OttlaError as error:
+        respond(FAILED, str(error), None)
+        return
+    respond(READY, "", None)
+    loop = asyncio.Runner()
+    while head := stream.read(LENGTH.size):
+        job = JobFields[Any, Any](*pickle.loads(stream.read(*LENGTH.unpack(head))))
+        respond(*_outcome(function, job, loop))
+    loop.close()
+
+
+def _outcome(function: Callable[[Any], Any], job: JobFields[Any, Any], loop: asyncio.Runner) -> tuple[int, str, Any]:
+    async def awaited(result: Any) -> None:
+        await result
+
+    try:
+        if inspect.isawaitable(result := function(job)):
+            loop.run(awaited(result))
+    except Reject as error:
+        return REJECT, describe(error, named=False), None
+    except Retry as error:
+        return RETRY, describe(error, named=False), error.delay_s
+    except BaseException as error:
+        print(f"{job!r} failed.", file=sys.stderr)
+        traceback.print_exception(error)
+        return FAILED, describe(error), None
+    return DONE, "", None
+
+
+def main(target: str, descriptor: str) -> None:
+    """Run a child until its parent closes the socket."""
+    die_with_parent()
+    for number in (signal.SIGTERM, signal.SIGINT):  # a service manager may signal all processes; the parent decides
+        signal.signal(number, lambda *_: None)
+    with socket.socket(fileno=int(descriptor)) as own, own.makefile("rwb") as stream:
+        own.set_inheritable(False)
+        _serve(target, stream)  # type: ignore[arg-type]
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
