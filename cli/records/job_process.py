@@ -25,7 +25,7 @@ from typing import Any, BinaryIO
 
 from ottla.client.errors import OttlaError
 from ottla.client.queue.job import JobFields, Reject, Retry, describe
-from ottla.client.queue.runner import check_handler
+from ottla.client.queue.runner import check_handler, end_if_forked, needs_await
 
 TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
 """``module:function`` or ``file.py:function``."""
@@ -239,29 +239,56 @@ def _serve(target: str, stream: BinaryIO) -> None:
         respond(FAILED, str(error), None)
         return
     respond(READY, "", None)
-    loop = asyncio.Runner()
+    caller = _Caller(function)
     while head := stream.read(LENGTH.size):
-        job = JobFields[Any, Any](*pickle.loads(stream.read(*LENGTH.unpack(head))))
-        respond(*_outcome(function, job, loop))
-    loop.close()
+        respond(*caller.outcome(JobFields[Any, Any](*pickle.loads(stream.read(*LENGTH.unpack(head))))))
+    caller.loop.close()
 
 
-def _outcome(function: Callable[[Any], Any], job: JobFields[Any, Any], loop: asyncio.Runner) -> tuple[int, str, Any]:
-    async def awaited(result: Any) -> None:
-        await result
+class _Caller:
+    """Calls the function. Coroutines share one event loop, so that they may keep connections."""
 
-    try:
-        if inspect.isawaitable(result := function(job)):
-            loop.run(awaited(result))
-    except Reject as error:
-        return REJECT, describe(error, named=False), None
-    except Retry as error:
-        return RETRY, describe(error, named=False), error.delay_s
-    except BaseException as error:
-        print(f"{job!r} failed.", file=sys.stderr)
-        traceback.print_exception(error)
-        return FAILED, describe(error), None
-    return DONE, "", None
+    def __init__(self, function: Callable[[Any], Any]) -> None:
+        self._function = function
+        self._pid = os.getpid()
+        self.loop = asyncio.Runner()
+
+    def outcome(self, job: JobFields[Any, Any]) -> tuple[int, str, Any]:
+        """Return the response for a job."""
+        try:
+            self._call(job)
+        except Reject as error:
+            return REJECT, describe(error, named=False), None
+        except Retry as error:
+            return RETRY, describe(error, named=False), error.delay_s
+        except BaseException as error:
+            print(f"{job!r} failed.", file=sys.stderr)
+            traceback.print_exception(error)
+            if not isinstance(error, Exception):  # SystemExit of a subtask leaves the job's own task in the loop
+                with suppress(BaseException):
+                    self.loop.close()
+                self.loop = asyncio.Runner()
+            return FAILED, describe(error), None
+        return DONE, "", None
+
+    def _call(self, job: JobFields[Any, Any]) -> None:
+        async def completed(result: Any) -> None:
+            result = await result
+            while needs_await(result) and inspect.iscoroutine(result):
+                result = await result
+
+        try:
+            if needs_await(result := self._function(job)):
+                self.loop.run(completed(result))
+        except BaseException as error:
+            end_if_forked(self._pid, error)
+            raise
+        end_if_forked(self._pid, None)
+
+
+def _default_signals() -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def main(target: str, descriptor: str) -> None:
@@ -269,6 +296,7 @@ def main(target: str, descriptor: str) -> None:
     die_with_parent()
     for number in (signal.SIGTERM, signal.SIGINT):  # a service manager may signal all processes; the parent decides
         signal.signal(number, lambda *_: None)
+    os.register_at_fork(after_in_child=_default_signals)  # ``multiprocessing`` ends its processes with SIGTERM
     with socket.socket(fileno=int(descriptor)) as own, own.makefile("rwb") as stream:
         own.set_inheritable(False)
         _serve(target, stream)  # type: ignore[arg-type]

@@ -4,6 +4,8 @@ import asyncio
 import os
 import shutil
 import signal
+import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -108,10 +110,16 @@ class _Worker:
             )
         if self._failure is not None:
             raise self._failure
-        return 128 + signal.SIGTERM if queue.outcomes.interrupted else 0
+        if not queue.outcomes.interrupted:
+            return 0
+        if self._function is not None:  # Python would wait for its threads, while another worker has the job
+            sys.stdout.flush()
+            os._exit(128 + signal.SIGTERM)
+        return 128 + signal.SIGTERM
 
     async def _handle(self, job: "Job[bytes, bytes]") -> None:
         from ottla.client.queue.job import Reject, Retry
+        from ottla.client.queue.runner import NotBegun
 
         from .job_process import NotLoaded, ending_of
 
@@ -127,32 +135,34 @@ class _Worker:
         except (TimeoutError, ChildProcessError) as error:
             talk(f"{job!r} failed: {error}.")
             raise Retry(str(error)) from error
-        except NotLoaded as error:  # no fault of the job, which is given back at the end of the grace period
+        except NotLoaded as error:
             assert self._queue is not None
+            talk(f"{error} The worker stops after its running jobs.")
             self._failure = error
             self._queue.stop()
-            await asyncio.Event().wait()
+            raise NotBegun from error
 
     async def _call(self, job: "Job[bytes, bytes]") -> tuple[int, str]:
         """Run the program. Returns its exit code and the last line that it wrote to standard error."""
         from .job_process import die_with_parent
 
-        process = await asyncio.create_subprocess_exec(
-            *self._options.program,
-            stdin=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            env={**os.environ, **_environment(job)},
-            start_new_session=True,  # a signal for the worker's process group must not interrupt it
-            preexec_fn=die_with_parent,
-        )
-        assert process.stdin is not None
-        assert process.stderr is not None
-        try:
-            _, errors = await asyncio.gather(_feed(process.stdin, job.value or b""), process.stderr.read())
-            await process.wait()
-        except BaseException:
-            await _end(process)
-            raise
+        with tempfile.TemporaryFile() as stderr:  # the end of a pipe would wait for what runs on in the background
+            process = await asyncio.create_subprocess_exec(
+                *self._options.program,
+                stdin=asyncio.subprocess.PIPE,
+                stderr=stderr,
+                env={**os.environ, **_environment(job)},
+                start_new_session=True,  # a signal for the worker's process group must not interrupt it
+                preexec_fn=die_with_parent,
+            )
+            assert process.stdin is not None
+            try:
+                await _feed(process.stdin, job.value or b"")
+                await process.wait()
+            except BaseException:
+                await _end(process)
+                raise
+            errors = os.pread(stderr.fileno(), os.fstat(stderr.fileno()).st_size, 0)
         if errors:
             os.write(2, errors)
         lines = errors.decode(errors="replace").strip().splitlines()

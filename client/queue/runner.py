@@ -8,6 +8,7 @@ import asyncio
 import contextvars
 import inspect
 import logging
+import os
 import signal
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -87,6 +88,24 @@ def check_handler(handler: object) -> None:
         raise ConfigError("the handler is a generator, so a call would do nothing.", hint="Remove its yield.")
 
 
+def needs_await(result: object) -> bool:
+    """Return whether the result of a handler still has the work to do. Raises TypeError if nothing would do it."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler has returned a generator, whose body has not run")
+    return inspect.isawaitable(result)
+
+
+def end_if_forked(pid: int, error: BaseException | None) -> None:
+    """End a process that a handler has forked, and that has left the handler. It must not settle or take jobs."""
+    if os.getpid() != pid:
+        code = error.code or 0 if isinstance(error, SystemExit) else int(error is not None)
+        os._exit(code if isinstance(code, int) else 1)
+
+
+class NotBegun(Exception):
+    """A handler of Ottla's own could not begin its job, which is given back."""
+
+
 def is_async(handler: object) -> bool:
     """Return whether a call of the handler only creates a coroutine."""
     return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
@@ -119,6 +138,7 @@ class Runner:
         self._task = asyncio.current_task()
         self._cancels = 0 if self._task is None else self._task.cancelling()
         self._is_over = False
+        self._pid = os.getpid()
         self._turn = asyncio.Lock()  # with a rate, one task at a time takes a job
         self._next_start_s = 0.0
         self._stopped = asyncio.Event()
@@ -215,6 +235,9 @@ class Runner:
                 self._source.outcomes.interrupted += 1
                 self._source.give_back(job)
             raise
+        if isinstance(error, NotBegun):
+            self._source.give_back(job)
+            return
         if error is None:
             self._source.outcomes.done += 1
             if not job.settled:
@@ -242,23 +265,29 @@ class Runner:
             del running[name]
             has_succeeded.set_result(is_ok)
 
-        if self._threads is not None:
-            return await self._in_thread(self._threads, job, returned)
         error: Exception | None = RuntimeError()
+        thread: asyncio.Future[_Outcome] | None = None
         try:
-            error = await self._awaited(self._handler, job, self._options.timeout_s)
+            if self._threads is None:
+                error = await self._awaited(self._handler, job, self._options.timeout_s)
+            else:
+                thread = self._threads.call(self._handler, job)
+                error = await self._in_thread(thread, job)
             return error
         finally:
-            returned(error is None)
+            if thread is None or thread.done():
+                returned(error is None)
+            else:  # the run is cancelled, and the thread goes on
+                thread.add_done_callback(lambda done: returned(done.result() == (None, None)))
 
     async def _awaited(self, call: Callable[[AnyJob], Any], job: AnyJob, limit_s: float | None) -> Exception | None:
         limit = None if limit_s is None else asyncio.timeout(limit_s)
         try:
             if limit is None:
-                await call(job)
+                await self._completed(call, job)
             else:
                 async with limit:
-                    await call(job)
+                    await self._completed(call, job)
         except Exception as error:
             return self._timeout(error) if limit is not None and limit.expired() else error
         except asyncio.CancelledError as error:
@@ -273,10 +302,18 @@ class Runner:
             return _as_failure(error)
         return None
 
-    async def _in_thread(self, threads: "_Threads", job: AnyJob, returned: Callable[[bool], None]) -> Exception | None:
+    async def _completed(self, call: Callable[[AnyJob], Any], job: AnyJob) -> None:
+        try:
+            result = await call(job)
+            while result is not None and needs_await(result) and inspect.iscoroutine(result):  # a forgotten await
+                result = await result
+        except BaseException as error:
+            end_if_forked(self._pid, error)
+            raise
+        end_if_forked(self._pid, None)
+
+    async def _in_thread(self, outcome: "asyncio.Future[_Outcome]", job: AnyJob) -> Exception | None:
         limit_s, began_s = self._options.timeout_s, self._loop.time()
-        outcome = threads.call(self._handler, job)
-        outcome.add_done_callback(lambda done: returned(done.result() == (None, None)))
         is_late = not (await asyncio.wait([outcome], timeout=limit_s))[0]
         if is_late:
             log.warning(
@@ -340,11 +377,13 @@ class _Threads:
         context = contextvars.copy_context()
 
         def call() -> None:
+            pid = os.getpid()
             try:
                 result = context.run(function, job)
-                found: _Outcome = result if inspect.isawaitable(result) else None, None
+                found: _Outcome = result if needs_await(result) else None, None
             except BaseException as error:
                 found = None, error
+            end_if_forked(pid, found[1])
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._returned, outcome, found)
 
@@ -388,8 +427,20 @@ class _Sigterm:
         for stop in list(self.stops):
             stop(None if self.count == 1 else 0.0)
 
+    def restore(self) -> None:
+        """Give the signal back to the handler that had it before."""
+        signal.signal(signal.SIGTERM, signal.SIG_DFL if self.previous is None else self.previous)
+
+    def after_fork(self) -> None:
+        """Let SIGTERM end a forked process, as ``multiprocessing`` expects."""
+        if self.stops:
+            self.stops = []
+            self.restore()
+
 
 _sigterm = _Sigterm()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_sigterm.after_fork)
 
 
 @contextmanager
@@ -406,6 +457,7 @@ def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
     try:
         yield
     finally:
-        _sigterm.stops.remove(stop)
-        if not _sigterm.stops:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL if _sigterm.previous is None else _sigterm.previous)
+        if stop in _sigterm.stops:  # not so after a fork
+            _sigterm.stops.remove(stop)
+            if not _sigterm.stops:
+                _sigterm.restore()

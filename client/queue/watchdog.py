@@ -81,7 +81,7 @@ class Watchdog(threading.Thread):
             return
         self._logged_s = time.monotonic()
         frames = traceback.extract_stack(sys._current_frames().get(self._loop_thread))
-        own = [index for index, frame in enumerate(frames) if frame.name == "_awaited"]
+        own = [index for index, frame in enumerate(frames) if frame.name == "_completed"]
         places = frames[own[-1] + 1 :] if own else []
         names = [f"{frame.name} ({frame.filename}:{frame.lineno})" for frame in (places or frames[-1:])]
         log.warning(

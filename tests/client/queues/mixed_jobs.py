@@ -1,6 +1,7 @@
 """A handler for every kind of job, which notes each call in a file, and a worker of the SDK around it."""
 
 import asyncio
+import multiprocessing
 import os
 import resource
 import signal
@@ -10,8 +11,8 @@ import time
 import ottla.client as ottla
 from ottla.client import sync
 
-GOOD = ("quick", "slow", "blocking")
-FAILING = ("raising", "cancelled", "exiting", "memory")
+GOOD = ("quick", "slow")
+FAILING = ("raising", "cancelled", "exiting", "memory", "generating")
 FATAL = ("killed", "aborting")
 
 
@@ -27,6 +28,17 @@ def plain(job):
             time.sleep(0.4)
         case "blocking":
             time.sleep(2.5)
+        case "forking":
+            if (pid := os.fork()) == 0:
+                sys.exit(7)
+            assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
+            child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
+            child.start()
+            while child.is_alive():
+                child.terminate()
+                child.join(0.1)
+        case "generating":
+            return (each for each in ())
         case "raising":
             raise ValueError("on purpose")
         case "cancelled":
@@ -44,6 +56,7 @@ def plain(job):
             while True:
                 time.sleep(1)
     note("done", job)
+    return None
 
 
 async def asynchronous(job):
@@ -51,8 +64,8 @@ async def asynchronous(job):
         note("begun", job)
         await asyncio.sleep(0.4)
         note("done", job)
-    else:
-        plain(job)
+        return None
+    return plain(job)
 
 
 async def work(servers, topic):

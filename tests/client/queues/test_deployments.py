@@ -77,7 +77,7 @@ async def left(client, topic) -> int:
 async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client, servers, tmp_path, seed):
     """With odd seeds, some jobs kill the process that runs them."""
     chance, topic, has_crashes = random.Random(seed), f"rolling-{seed}", seed % 2
-    good = [f"{chance.choice(GOOD[:2])}-{number}" for number in range(40)] + ["blocking-0"]
+    good = [f"{chance.choice(GOOD)}-{number}" for number in range(40)] + ["blocking-0", "forking-0", "forking-1"]
     bad = [f"{kind}-0" for kind in FAILING + FATAL * has_crashes]
     jobs = chance.sample(good + bad, len(good + bad))
     configs = {"share.delivery.count.limit": ATTEMPTS, "share.record.lock.duration.ms": 1_500}
@@ -170,3 +170,14 @@ async def test_a_function_that_cannot_be_loaded_takes_no_job(servers, tmp_path, 
         assert await (await workers.start("", *options, f"{FILE}:missing")).wait() == 1
     assert "OTTLA-PROGRAM-FAILED" in workers.errors.read_text()
     assert "Traceback" not in workers.errors.read_text()
+
+
+async def test_a_program_is_done_although_its_child_runs_on(client, servers, tmp_path):
+    await put(client, "background", b"1")
+    script = f"(until [ -e {tmp_path}/over ]; do sleep 0.05; done) >/dev/null & echo begun >&2"
+    async with workers_of(servers, "background", tmp_path) as workers:
+        try:
+            assert await (await workers.start("", "-n", "1", "--", "sh", "-c", script)).wait() == 0
+        finally:
+            (tmp_path / "over").touch()
+    assert workers.errors.read_text().splitlines() == ["begun", "1 job done, 0 failed."]

@@ -114,8 +114,9 @@ async def test_a_thread_keeps_its_job_beyond_the_timeout(client, caplog):
     assert (peaks, queue.outcomes.failed) == ([(0, 1), 1, 1], 1)
 
 
-async def test_a_job_that_comes_again_while_it_runs_waits_and_is_not_repeated(client, caplog):
-    await put(client, "again", b"1")
+@pytest.mark.parametrize("topic", ["again", "again-decorated"])
+async def test_a_job_that_comes_again_while_it_runs_waits_and_is_not_repeated(client, caplog, topic):
+    await put(client, topic, b"1")
     calls = []
 
     async def handler(job):
@@ -124,9 +125,9 @@ async def test_a_job_that_comes_again_while_it_runs_waits_and_is_not_repeated(cl
         while "waits for an earlier attempt" not in caplog.text:
             await asyncio.sleep(0.01)
 
-    async with client.queue("again", group="again") as queue:
-        await queue.run(handler, limit=2)
-    assert (calls, await state(client, "again")) == ([1], (0, 0))
+    async with client.queue(topic, group=topic) as queue:
+        await queue.run(handler if topic == "again" else lambda job: handler(job), limit=2)
+    assert (calls, await state(client, topic)) == ([1], (0, 0))
 
 
 async def test_a_handler_that_blocks_the_loop_keeps_all_locks_and_is_named(client, caplog):
