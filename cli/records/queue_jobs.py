@@ -111,7 +111,7 @@ class _Worker:
         if self._failure is not None:
             raise self._failure
         if not queue.outcomes.interrupted:
-            return 0
+            return 1 if queue.outcomes.unconfirmed else 0
         if self._function is not None:  # Python would wait for its threads, while another worker has the job
             sys.stdout.flush()
             os._exit(128 + signal.SIGTERM)

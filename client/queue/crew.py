@@ -69,22 +69,22 @@ class Crew:
         """Take jobs for one more worker."""
         self._workers[worker] = None
 
-    async def leave(self, worker: Worker) -> None:
+    async def leave(self, worker: Worker, timeout_s: float | None = None) -> None:
         """Take no more jobs for a worker. Returns when all that it has said of those before is answered."""
         del self._workers[worker]
         is_last = not self._workers
         if is_last:
             self._ended()
         with suppress(TimeoutError):
-            async with asyncio.timeout(CLOSE_S):
+            async with asyncio.timeout(timeout_s or CLOSE_S):
                 await (self.taking.finish() if is_last else self.taking.all_answered())
         if is_last:
             await self.taking.close()
 
-    async def recall(self) -> None:
+    async def recall(self, timeout_s: float = CLOSE_S) -> None:
         """Return when the cluster counts no job as held that the workers have given back, or do not know of yet."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(CLOSE_S):
+            async with asyncio.timeout(timeout_s):
                 await (self.taking.recall() if len(self._workers) == 1 else self.taking.all_answered())
 
     def held(self) -> Iterator[Held]:

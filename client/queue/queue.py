@@ -38,6 +38,8 @@ RENEWALS = 3
 """A lock is renewed after this part of its time."""
 UNUSED_S = 1.0
 """Jobs that were read ahead are given back if no free hand wants one during this time."""
+RECALL_S = 1.0
+"""How long ``run`` waits after its grace period until the cluster has its jobs back."""
 DRAIN_S = 10.0
 """How long a worker takes no jobs, so that it can run one alone that may have killed another worker."""
 
@@ -83,6 +85,8 @@ class Queue(Generic[K, V]):
         self._moved_s = 0.0  # when jobs last came or were handed out
         self._closed = self._stopped = False
         self._reads_ahead = self._may_block = True
+        self._unconfirmed = 0  # acknowledgements without a response
+        self._has_waited = False  # whether the grace period of a stop was there for them
         self._suspects: set[Job[K, V]] = set()  # the jobs here that limit how many this worker may have
         self._drains_to: int | None = None  # nothing is taken while more jobs run
         self._drain_until_s = self._patient_until_s = 0.0
@@ -150,7 +154,10 @@ class Queue(Generic[K, V]):
         for task in (self._renewing, self._opening, self._recalling, *self._learning):
             if task is not None:
                 task.cancel()
-        await self._crew.leave(self._worker)
+        await self._crew.leave(self._worker, RECALL_S if self._has_waited else None)
+        if self._unconfirmed:
+            self.outcomes.unconfirmed += self._unconfirmed
+            log.warning("Jobs that are done may run again, because the cluster did not respond: %d.", self._unconfirmed)
 
     def _fail(self, error: OttlaError) -> None:
         self._failure = error
@@ -324,7 +331,14 @@ class Queue(Generic[K, V]):
 
     def _finish(self, job: Job[K, V]) -> None:
         """Acknowledge a job without waiting for the answer. A lost lock is only logged."""
-        self._say(job, ACK, tell=partial(_warn, job))
+        self._unconfirmed += 1
+        self._say(job, ACK, tell=partial(self._acknowledged, job))
+
+    def _acknowledged(self, job: Job[K, V], error: OttlaError | None) -> None:
+        self._unconfirmed -= 1
+        if error is not None:
+            self.outcomes.unconfirmed += 1
+            log.warning("%r was done, but its acknowledgement failed: %s", job, error)
 
     # --- settling ----------------------------------------------------------------------------------------------------
 
@@ -379,8 +393,12 @@ class Queue(Generic[K, V]):
 
     def _give_back_unused(self, now_s: float) -> None:
         """Let other workers have the jobs that were read ahead, if the present ones take longer than expected."""
-        if self._ready and now_s - self._moved_s > UNUSED_S and not self._suspects:
+        if not self._ready or self._suspects:
+            return
+        if now_s - self._moved_s > UNUSED_S:
             self._job_s = max(self._job_s, UNUSED_S)
+            self._give_back_ready()
+        elif len(self._ready) * self._job_s > 2 * UNUSED_S * max(1, len(self._in_hand) + len(self._waiting)):
             self._give_back_ready()
 
     def _give_back_ready(self) -> None:
@@ -432,21 +450,23 @@ class Queue(Generic[K, V]):
         loop = asyncio.get_running_loop()
 
         def stop(seconds: float | None) -> None:
+            runner.is_stopping = True
             loop.call_soon_threadsafe(self._stop_by_signal, seconds)
 
         self._check_open()
+        assert self._crew is not None
         self._reads_ahead &= rate is None and limit is None
         before = self.outcomes.interrupted
         with stopped_by_sigterm(stop) if stop_on_sigterm else nullcontext():
             self._runners.add(runner)
             try:
-                await runner.run()
+                await runner.run(self._crew.taking.all_answered)
             finally:
                 self._runners.discard(runner)
+            self._has_waited = self._stopped
             if count := self.outcomes.interrupted - before:
                 log.warning("Jobs that did not end within the grace period are given back: %d.", count)
-            assert self._crew is not None
-            await self._crew.recall()
+            await self._crew.recall(RECALL_S)
 
     def _stop_by_signal(self, grace_s: float | None) -> None:
         if grace_s is None and self._in_hand:
@@ -469,8 +489,3 @@ class Queue(Generic[K, V]):
                 waiting.set_result(None)
         for runner in self._runners:
             runner.stop(seconds)
-
-
-def _warn(job: Job[Any, Any], error: OttlaError | None) -> None:
-    if error is not None:
-        log.warning("%r was done, but its acknowledgement failed: %s", job, error)

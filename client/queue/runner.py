@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from math import inf
 from queue import SimpleQueue
+from time import monotonic
 from typing import Any, NamedTuple
 
 from ..durations import Duration, seconds_of
@@ -28,6 +29,9 @@ log = logging.getLogger("ottla.client")
 GRACE_S = 25.0
 """Kubernetes kills a process 30 s after SIGTERM, so unfinished jobs are given back before that."""
 CONCURRENCY_MAX = 10_000
+TURN_S = 0.005
+"""After handlers have kept the event loop for this long, it gets to send acknowledgements and to notice signals."""
+TURNS = 4
 CANCEL_S = 6.0
 """How long handlers have to clean up after their cancellation."""
 
@@ -48,11 +52,15 @@ class RunOptions(NamedTuple):
 
 @dataclass(slots=True)
 class Outcomes:
-    """How many calls of handlers have returned, have failed, and were given back unfinished."""
+    """How many calls of handlers have returned, have failed, and were given back unfinished.
+
+    ``unconfirmed`` jobs are done, but may run again, because the cluster has not confirmed their acknowledgements.
+    """
 
     done: int = 0
     failed: int = 0
     interrupted: int = 0
+    unconfirmed: int = 0
 
 
 def run_options(
@@ -141,20 +149,29 @@ class Runner:
         self._pid = os.getpid()
         self._turn = asyncio.Lock()  # with a rate, one task at a time takes a job
         self._next_start_s = 0.0
-        self._stopped = asyncio.Event()
-        self._deadline: asyncio.TimerHandle | None = None
+        self._stopped, self._expired = asyncio.Event(), asyncio.Event()
+        self._turn_ends_s = 0.0
+        self.is_stopping = False  # a signal handler sets this at once, even if the event loop is blocked
+        self._deadline: asyncio.Handle | None = None
+        self._deadline_s = inf  # uvloop's handle of a time that has passed has no when()
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._working = options.concurrency
         self._left = inf if options.limit is None else options.limit  # the jobs that no task has asked for yet
 
     def stop(self, grace_s: float | None) -> None:
         """End the run after the running jobs, or after ``grace_s``. The source hands out no more jobs."""
+        self.is_stopping = True
         self._stopped.set()
         at_s = self._loop.time() + (self._options.grace_s if grace_s is None else grace_s)
-        if self._deadline is None or at_s < self._deadline.when():
+        if at_s < self._deadline_s:
+            self._deadline_s = at_s
             if self._deadline is not None:
                 self._deadline.cancel()
-            self._deadline = self._loop.call_at(at_s, self._end)
+            self._deadline = self._loop.call_at(at_s, self._expire)
+
+    def _expire(self) -> None:
+        self._expired.set()
+        self._end()
 
     def cancel(self) -> None:
         """End the run with an error, because its queue is closed."""
@@ -165,11 +182,15 @@ class Runner:
         if not self._ended.done():
             self._ended.set_result(None) if error is None else self._ended.set_exception(error)
 
-    async def run(self) -> None:
-        """Work until stopped or cancelled. Raises the error that has ended the queue."""
-        tasks = [asyncio.create_task(self._work(), name="ottla-job") for _ in range(self._options.concurrency)]
+    async def run(self, settled: Callable[[], Awaitable[None]]) -> None:
+        """Work until stopped or cancelled, and await ``settled`` in the grace period. Raises the queue's error."""
+        tasks: list[asyncio.Future[Any]] = []
+        tasks += [asyncio.create_task(self._work(), name="ottla-job") for _ in range(self._options.concurrency)]
         try:
             await self._ended
+            self.stop(None)
+            tasks += [asyncio.ensure_future(settled()), asyncio.ensure_future(self._expired.wait())]
+            await asyncio.wait(tasks[-2:], return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._is_over = True
             if self._deadline is not None:
@@ -201,9 +222,12 @@ class Runner:
                 try:
                     if (job := await take()) is None:
                         break
+                    if self.is_stopping:
+                        self._source.give_back(job)
+                        break
                     await self._handle(job)
-                    if task.cancelling():
-                        await asyncio.sleep(0)  # so that it does not reach the next job
+                    if task.cancelling() or monotonic() > self._turn_ends_s:  # that must not reach the next job
+                        await self._yield()
                 except asyncio.CancelledError:
                     if self._is_cancelled:
                         raise
@@ -214,6 +238,11 @@ class Runner:
         self._working -= 1
         if not self._working:
             self._end()
+
+    async def _yield(self) -> None:
+        for _ in range(TURNS):
+            self._turn_ends_s = monotonic() + TURN_S
+            await asyncio.sleep(0)
 
     async def _take_in_turn(self) -> AnyJob | None:
         assert self._options.rate is not None

@@ -1,6 +1,7 @@
 """``run`` survives whatever a handler does, keeps its limits, and stops gracefully."""
 
 import asyncio
+import signal
 import sys
 import threading
 import time
@@ -13,6 +14,7 @@ import ottla.client as ottla
 from ottla.client import sync
 from ottla.client.queue import queue as queue_module
 from ottla.client.queue.leasing import Leasing
+from ottla.client.testing import cluster
 
 from .test_queue import client as client, dead_letters, put, servers as servers
 
@@ -234,3 +236,33 @@ async def test_the_last_attempt_after_an_expired_lock_runs_alone(client, others_
     async with client.queue(topic, group=topic) as queue:
         await queue.run(handler, concurrency=5)
     assert beside == [(1, 1)]
+
+
+async def test_no_job_begins_after_sigterm_although_no_handler_awaits(client):
+    await put(client, "never-awaits", *(b"%d" % number for number in range(50)))
+    calls = []
+
+    async def handler(job):
+        calls.append(job)
+        if len(calls) == 3:
+            signal.raise_signal(signal.SIGTERM)
+
+    async with client.queue("never-awaits", group="never-awaits") as queue:
+        await queue.run(handler, stop_on_sigterm=True)
+    assert (len(calls), await state(client, "never-awaits")) == (3, (47, 0))
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+
+async def test_a_stop_reports_acknowledgements_that_the_cluster_has_not_confirmed(caplog):
+    with cluster() as lone:
+        async with ottla.connect(lone) as own:
+            await put(own, "outage", b"1")
+
+            async def handler(job):
+                lone.kill(1)
+                queue.stop()
+
+            async with own.queue("outage", group="outage") as queue:
+                await queue.run(handler, grace_s=0.2)
+    assert (queue.outcomes.done, queue.outcomes.unconfirmed) == (1, 1)
+    assert "may run again" in caplog.text
