@@ -170,8 +170,9 @@ class PartitionTime:
             progress.warned.add(self._topic)
             log.warning(
                 "%s is idle, and its newest records are not live, so event time stands still: the last windows stay "
-                "open and timers wait. They go on with newer records in each partition. To close "
-                'them by the wall clock, give App(idle="10s"); history that comes after such a pause is then late.',
+                "open and timers wait. Behind key_by and in a join, an empty partition holds back all of them. They go "
+                'on with newer records in each partition. To close them by the wall clock, give App(idle="10s"); '
+                "history that comes after such a pause is then late.",
                 self._topic,
             )
         return NEVER

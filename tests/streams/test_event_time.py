@@ -52,6 +52,7 @@ def test_a_backfill_that_pauses_loses_nothing_and_the_log_says_once_why_windows_
         assert values(world) == [60]
     [message] = [record.getMessage() for record in caplog.records]
     assert "windows stay open" in message
+    assert "an empty partition holds back all" in message
     assert 'App(idle="10s")' in message
 
 
