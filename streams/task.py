@@ -7,7 +7,6 @@ from .graph import Graph
 from .rows import Batch, rows_of
 from .steps.calls import CallStep
 from .steps.send import SendStep
-from .steps.source import SourceStep
 from .steps.step import Step, TaskParts
 
 
@@ -24,6 +23,8 @@ class Task:
         self.failures = parts.failures
         self._calls = [step for step in self._steps if isinstance(step, CallStep)]
         self._serial = {topic for topic, sources in self._entries.items() if _meet_again(sources)}
+        for step in self._steps:
+            step.is_serial = len(step.outputs) > 1 and _meet_again(step.outputs)
         for sources in self._entries.values():
             for source in sources:
                 source.timed = list(dict.fromkeys(_timed_steps(source, is_direct=True)))
@@ -152,7 +153,7 @@ def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Ste
     return ((step, output) for step in steps for output in step.outputs if leads_there(output))
 
 
-def _meet_again(sources: Sequence[SourceStep]) -> bool:
+def _meet_again(sources: Sequence[Step]) -> bool:
     """Return whether the rows of one record may reach a step, an output topic or a changing store on two ways."""
     seen: set[Step | str] = set()
     accesses: defaultdict[str, list[str]] = defaultdict(list)

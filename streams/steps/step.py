@@ -102,6 +102,7 @@ class Step(ABC):
         self.ways = 1
         self.stores: frozenset[str] = frozenset()
         self.is_direct = False
+        self.is_serial = False  # set if its branches meet again, so that each row must pass all before the next
         self.time_ms = NEVER
         self._parts = parts
         self._counts = parts.counts_of(name)
@@ -122,6 +123,10 @@ class Step(ABC):
         if not rows.values or not outputs:
             return
         if len(outputs) > 1:
+            if self.is_serial and len(rows.values) > 1:
+                for at in range(len(rows.values)):
+                    Step.pass_on(self, rows.part(at, at + 1))
+                return
             before = repr(rows.values) if self._parts.is_test else ""
             for step in outputs[:-1]:
                 if not step.changes_values:

@@ -22,9 +22,9 @@ def test_a_random_program_equals_its_definition_however_its_input_arrives(seed: 
     assert difference(seed) is None
 
 
-@pytest.mark.parametrize("number", [722, 893])
+@pytest.mark.parametrize("number", [722, 893, 1814])
 def test_a_program_that_has_shown_a_fault(number: int) -> None:
-    """The first ran into a rounding error of virtual time. In the second, a window's result overtook a timer."""
+    """A rounding error of virtual time; a window's result that overtook a timer; a flat_map before a diamond."""
     assert difference(number) is None
 
 
