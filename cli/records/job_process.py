@@ -5,6 +5,7 @@ It is in a session of its own, so only its parent signals it, and a kill reaches
 """
 
 import asyncio
+import contextvars
 import ctypes
 import importlib
 import importlib.util
@@ -38,7 +39,7 @@ _prctl = ctypes.CDLL(None).prctl if sys.platform == "linux" else None
 
 
 class NotLoaded(OttlaError):
-    """The function cannot be imported."""
+    """The function cannot be imported, or the program cannot be started."""
 
     code = "OTTLA-PROGRAM-FAILED"
 
@@ -278,8 +279,9 @@ class _Caller:
                 result = await result
 
         try:
-            if needs_await(result := self._function(job)):
-                self.loop.run(completed(result))
+            context = contextvars.copy_context()
+            if needs_await(result := context.run(self._function, job)):
+                self.loop.run(completed(result), context=context)
         except BaseException as error:
             end_if_forked(self._pid, error)
             raise

@@ -1,6 +1,7 @@
 """`ottla queue put` and `ottla queue work`: sends jobs, and runs a program or a function for each."""
 
 import asyncio
+import errno
 import os
 import shutil
 import signal
@@ -10,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
 from ottla.protocol.jobs import DELIVER_AT
 
@@ -118,10 +119,23 @@ class _Worker:
         return 128 + signal.SIGTERM
 
     async def _handle(self, job: "Job[bytes, bytes]") -> None:
-        from ottla.client.queue.job import Reject, Retry
         from ottla.client.queue.runner import NotBegun
 
-        from .job_process import NotLoaded, ending_of
+        from .job_process import NotLoaded
+
+        try:
+            await self._run_job(job)
+        except NotLoaded as error:
+            assert self._queue is not None
+            talk(f"{error} The worker stops after its running jobs.")
+            self._failure = error
+            self._queue.stop()
+            raise NotBegun from error
+
+    async def _run_job(self, job: "Job[bytes, bytes]") -> None:
+        from ottla.client.queue.job import Reject, Retry
+
+        from .job_process import ending_of
 
         if self._pool is None:
             code, said = await self._call(job)
@@ -135,19 +149,13 @@ class _Worker:
         except (TimeoutError, ChildProcessError) as error:
             talk(f"{job!r} failed: {error}.")
             raise Retry(str(error)) from error
-        except NotLoaded as error:
-            assert self._queue is not None
-            talk(f"{error} The worker stops after its running jobs.")
-            self._failure = error
-            self._queue.stop()
-            raise NotBegun from error
 
-    async def _call(self, job: "Job[bytes, bytes]") -> tuple[int, str]:
-        """Run the program. Returns its exit code and the last line that it wrote to standard error."""
-        from .job_process import die_with_parent
+    async def _start(self, job: "Job[bytes, bytes]", stderr: IO[bytes]) -> asyncio.subprocess.Process:
+        """Start the program. Raises NotLoaded if it is missing or not executable, which is no fault of the job."""
+        from .job_process import NotLoaded, die_with_parent
 
-        with tempfile.TemporaryFile() as stderr:  # the end of a pipe would wait for what runs on in the background
-            process = await asyncio.create_subprocess_exec(
+        try:
+            return await asyncio.create_subprocess_exec(
                 *self._options.program,
                 stdin=asyncio.subprocess.PIPE,
                 stderr=stderr,
@@ -155,6 +163,15 @@ class _Worker:
                 start_new_session=True,  # a signal for the worker's process group must not interrupt it
                 preexec_fn=die_with_parent,
             )
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.EACCES, errno.ENOEXEC, errno.ETXTBSY):
+                raise NotLoaded(f"{self._options.program[0]} cannot be started: {error.strerror}.") from error
+            raise
+
+    async def _call(self, job: "Job[bytes, bytes]") -> tuple[int, str]:
+        """Run the program. Returns its exit code and the last line that it wrote to standard error."""
+        with tempfile.TemporaryFile() as stderr:  # the end of a pipe would wait for what runs on in the background
+            process = await self._start(job, stderr)
             assert process.stdin is not None
             try:
                 await _feed(process.stdin, job.value or b"")

@@ -1,9 +1,11 @@
 """A job, and what a worker can say of it."""
 
+import inspect
 import logging
+from collections.abc import Coroutine
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Generic, Protocol, Self
+from typing import Any, Generic, Protocol, Self, cast
 
 from ottla.log.batch.records import Header
 from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY
@@ -105,7 +107,7 @@ class Job(JobFields[K, V]):
     logged, and the job is retried.
     """
 
-    __slots__ = ("_settles", "rank", "settled", "together", "until_s")
+    __slots__ = ("_calls", "_settles", "rank", "settled", "together", "until_s")
 
     def __init__(
         self,
@@ -180,6 +182,48 @@ class Job(JobFields[K, V]):
                 return
         log.error("%r failed.", self, exc_info=error)
         await self.retry(reason=describe(error))
+
+
+class JobInThread(Job[Any, Any]):
+    """The job of a plain handler, which cannot await. Its calls that nobody has awaited take effect when it returns."""
+
+    __slots__ = ()
+    _calls: list[Coroutine[Any, Any, None]]
+
+    @classmethod
+    def of(cls, job: Job[Any, Any]) -> "JobInThread":
+        """Convert a job in place, because its queue knows it by its identity."""
+        job.__class__ = cls
+        converted = cast("JobInThread", job)
+        converted._calls = []
+        return converted
+
+    def ack(self) -> Coroutine[Any, Any, None]:
+        """See ``Job.ack``."""
+        return self._noted(super().ack())
+
+    def retry(self, *, delay_s: float | None = None, reason: str = "") -> Coroutine[Any, Any, None]:
+        """See ``Job.retry``."""
+        return self._noted(super().retry(delay_s=delay_s, reason=reason))
+
+    def reject(self, reason: str = "") -> Coroutine[Any, Any, None]:
+        """See ``Job.reject``."""
+        return self._noted(super().reject(reason))
+
+    def _noted(self, call: Coroutine[Any, Any, None]) -> Coroutine[Any, Any, None]:
+        self._calls.append(call)
+        return call
+
+    async def complete_calls(self) -> Exception | None:
+        """Await the calls that have not begun. Returns the error of the first that fails."""
+        errors = []
+        for call in self._calls:
+            if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
+                try:
+                    await call
+                except Exception as error:
+                    errors.append(error)
+        return errors[0] if errors else None
 
 
 def describe(error: BaseException, *, named: bool = True) -> str:

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from ..durations import Duration, seconds_of
 from ..errors import ConfigError, LockLost, OttlaError
-from .job import Job, describe
+from .job import Job, JobInThread, describe
 
 log = logging.getLogger("ottla.client")
 
@@ -212,6 +212,15 @@ class Runner:
     # --- one task ----------------------------------------------------------------------------------------------------
 
     async def _work(self) -> None:
+        while await asyncio.create_task(self._work_in_context(), name="ottla-job"):
+            pass
+        self._working -= 1
+        if not self._working:
+            self._end()
+
+    async def _work_in_context(self) -> bool:
+        """Handle jobs. Returns True if a handler has set a context variable, so that the next one needs a new task."""
+        clean = contextvars.copy_context()
         take = self._source.next_job if self._options.rate is None else self._take_in_turn
         task = asyncio.current_task()
         assert task is not None
@@ -233,11 +242,11 @@ class Runner:
                         raise
                     _uncancel()  # a handler has cancelled this task, and returned
                     self._left += job is None
+                if _has_changed(clean):
+                    return True
         except Exception as error:
             self._end(error)
-        self._working -= 1
-        if not self._working:
-            self._end()
+        return False
 
     async def _yield(self) -> None:
         for _ in range(TURNS):
@@ -300,8 +309,10 @@ class Runner:
             if self._threads is None:
                 error = await self._awaited(self._handler, job, self._options.timeout_s)
             else:
+                in_thread = JobInThread.of(job)
                 thread = self._threads.call(self._handler, job)
                 error = await self._in_thread(thread, job)
+                error = await in_thread.complete_calls() or error
             return error
         finally:
             if thread is None or thread.done():
@@ -318,6 +329,7 @@ class Runner:
                 async with limit:
                     await self._completed(call, job)
         except Exception as error:
+            self._check_interrupted()
             return self._timeout(error) if limit is not None and limit.expired() else error
         except asyncio.CancelledError as error:
             if self._is_cancelled:
@@ -329,7 +341,13 @@ class Runner:
             if is_ctrl_c or isinstance(error, GeneratorExit):
                 raise
             return _as_failure(error)
-        return None
+        self._check_interrupted()
+        return self._timeout(None) if limit is not None and limit.expired() else None
+
+    def _check_interrupted(self) -> None:
+        """Raise the run's cancellation again if a handler has caught it. The job is neither done nor has it failed."""
+        if self._is_cancelled and (task := asyncio.current_task()) is not None and task.cancelling():
+            raise asyncio.CancelledError
 
     async def _completed(self, call: Callable[[AnyJob], Any], job: AnyJob) -> None:
         try:
@@ -378,6 +396,11 @@ def _uncancel() -> None:
     task = asyncio.current_task()
     while task is not None and task.uncancel():
         pass
+
+
+def _has_changed(clean: contextvars.Context) -> bool:
+    now = contextvars.copy_context()
+    return len(now) != len(clean) or any(now.get(variable) is not value for variable, value in clean.items())
 
 
 def _has_default_ctrl_c() -> bool:

@@ -181,3 +181,15 @@ async def test_a_program_is_done_although_its_child_runs_on(client, servers, tmp
         finally:
             (tmp_path / "over").touch()
     assert workers.errors.read_text().splitlines() == ["begun", "1 job done, 0 failed."]
+
+
+async def test_a_program_that_cannot_be_started_stops_the_worker_and_costs_no_attempt(client, servers, tmp_path):
+    await put(client, "unstartable", b"1", b"2", **{"share.delivery.count.limit": 1})
+    script = tmp_path / "once.sh"
+    script.write_text('#!/bin/sh\nchmod -x "$0"\n')
+    script.chmod(0o755)
+    async with workers_of(servers, "unstartable", tmp_path) as workers:
+        process = await workers.start("", "-n", "2", "--", str(script))
+        assert await process.wait() == 1
+    assert "cannot be started" in workers.errors.read_text()
+    assert await left(client, "unstartable") == 1

@@ -1,11 +1,13 @@
 """``run`` survives whatever a handler does, keeps its limits, and stops gracefully."""
 
 import asyncio
+import contextvars
 import signal
 import sys
 import threading
 import time
 from collections import Counter
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
@@ -266,3 +268,61 @@ async def test_a_stop_reports_acknowledgements_that_the_cluster_has_not_confirme
                 await queue.run(handler, grace_s=0.2)
     assert (queue.outcomes.done, queue.outcomes.unconfirmed) == (1, 1)
     assert "may run again" in caplog.text
+
+
+@pytest.mark.parametrize("then", ["returns", "raises"])
+async def test_a_job_is_given_back_although_its_handler_catches_the_cancellation(client, then):
+    topic = f"caught-{then}"
+    await put(client, topic, b"1", **attempts(1))
+
+    async def handler(job):
+        queue.stop(grace_s=0)
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError as error:
+            if then == "raises":
+                raise RuntimeError("request failed") from error
+
+    async with client.queue(topic, group=topic) as queue:
+        await queue.run(handler)
+    assert (queue.outcomes.done, queue.outcomes.failed, queue.outcomes.interrupted) == (0, 0, 1)
+    async with client.queue(topic, group=topic) as queue:
+        assert (await queue.take()).attempt == 1
+
+
+async def test_a_job_fails_although_its_handler_catches_the_timeout(client):
+    await put(client, "caught-timeout", b"1", **attempts(1))
+
+    async def handler(job):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    async with client.queue("caught-timeout", group="caught-timeout") as queue:
+        await queue.run(handler, timeout_s=0.05, limit=1)
+    assert (queue.outcomes.done, queue.outcomes.failed) == (0, 1)
+
+
+async def test_a_plain_handler_retries_and_rejects_without_await(client):
+    await put(client, "by-hand", b"1", **attempts(5))
+
+    def handler(job):
+        job.retry(delay_s=0) if job.attempt == 1 else job.reject("no")
+
+    async with asyncio.timeout(60), client.queue("by-hand", group="by-hand") as queue:
+        await queue.run(handler, limit=2)
+    [dead] = await dead_letters(client, "by-hand", 1)
+    assert dict(dead.headers)["__dlq.errors.message"] == b"no"
+
+
+async def test_context_variables_do_not_reach_the_next_job(client):
+    await put(client, "contexts", b"1", b"2", b"3")
+    tenant, seen = contextvars.ContextVar("tenant"), []
+    tenant.set("outer")
+
+    async def handler(job):
+        seen.append(tenant.get())
+        tenant.set(job.value)
+
+    async with client.queue("contexts", group="contexts") as queue:
+        await queue.run(handler, concurrency=1, limit=3)
+    assert seen == ["outer"] * 3
