@@ -294,14 +294,14 @@ class Runner:
         """Call the handler, unless it is still at an earlier delivery of this job and succeeds. Returns its error."""
         running, name = self._source.running, (job.topic, job.partition, job.offset, job.locked.made_ms)
         while (earlier := running.get(name)) is not None:
-            log.warning("%r waits for an earlier attempt, which has lost its lock and still runs.", job)
+            log.warning("%r waits for an earlier attempt, whose handler still runs.", job)
             if await asyncio.shield(earlier):
                 return None
         has_succeeded = running[name] = self._loop.create_future()
 
         def returned(is_ok: bool) -> None:
             del running[name]
-            has_succeeded.set_result(is_ok)
+            has_succeeded.set_result(is_ok and not job.settled)  # a handler that called retry() returns, too
 
         error: Exception | None = RuntimeError()
         thread: asyncio.Future[_Outcome] | None = None

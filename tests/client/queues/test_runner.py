@@ -125,13 +125,30 @@ async def test_a_job_that_comes_again_while_it_runs_waits_and_is_not_repeated(cl
 
     async def handler(job):
         calls.append(job.attempt)
-        await job.retry(delay_s=0)  # as if its lock were lost
+        await job.retry(delay_s=0)
+        job.settled = False  # as if its lock were lost
         while "waits for an earlier attempt" not in caplog.text:
             await asyncio.sleep(0.01)
 
     async with client.queue(topic, group=topic) as queue:
         await queue.run(handler if topic == "again" else lambda job: handler(job), limit=2)
     assert (calls, await state(client, topic)) == ([1], (0, 0))
+
+
+async def test_a_job_that_its_handler_has_retried_runs_again_after_that_call(client, caplog):
+    await put(client, "retried", b"1")
+    calls = []
+
+    async def handler(job):
+        if job.attempt == 1:
+            await job.retry(delay_s=0)
+            while "waits for an earlier attempt" not in caplog.text:
+                await asyncio.sleep(0.01)
+        calls.append(job.attempt)
+
+    async with client.queue("retried", group="retried") as queue:
+        await queue.run(handler, limit=2)
+    assert calls == [1, 2]
 
 
 async def test_a_handler_that_blocks_the_loop_keeps_all_locks_and_is_named(client, caplog):
