@@ -259,7 +259,7 @@ async def test_the_last_attempt_after_an_expired_lock_runs_alone(client, others_
 
 async def test_no_job_begins_after_sigterm_although_no_handler_awaits(client):
     await put(client, "never-awaits", *(b"%d" % number for number in range(50)))
-    calls = []
+    calls, before = [], signal.getsignal(signal.SIGTERM)
 
     async def handler(job):
         calls.append(job)
@@ -269,7 +269,7 @@ async def test_no_job_begins_after_sigterm_although_no_handler_awaits(client):
     async with client.queue("never-awaits", group="never-awaits") as queue:
         await queue.run(handler, stop_on_sigterm=True)
     assert (len(calls), await state(client, "never-awaits")) == (3, (47, 0))
-    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    assert signal.getsignal(signal.SIGTERM) is before
 
 
 async def test_a_stop_reports_acknowledgements_that_the_cluster_has_not_confirmed(caplog):
