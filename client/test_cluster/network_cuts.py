@@ -50,6 +50,11 @@ class SeverableLoop(asyncio.SelectorEventLoop):
         self._healed.set()
         self._healed = asyncio.Event()
 
+    def abort_connections(self) -> None:
+        """Close what is still open, as the end of a process does. TLS may still wait for its peer's close_notify."""
+        for transport in list(self._transports.values()):  # type: ignore[attr-defined]
+            transport.abort()
+
     async def sock_connect(self, sock: Any, address: Any) -> None:
         """Connect a socket, after waiting until its port is no longer severed."""
         while address[1] in self._severed:

@@ -72,6 +72,7 @@ class NodeThread:
             for task in asyncio.all_tasks(loop):
                 task.cancel()
             loop.run_until_complete(asyncio.sleep(0))
+            loop.abort_connections()
             loop.run_until_complete(loop.shutdown_asyncgens())
             loop.close()
 
