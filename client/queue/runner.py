@@ -250,8 +250,8 @@ class Runner:
 
     async def _yield(self) -> None:
         for _ in range(TURNS):
-            self._turn_ends_s = monotonic() + TURN_S
             await asyncio.sleep(0)
+        self._turn_ends_s = monotonic() + TURN_S  # the time that other tasks took meanwhile does not count
 
     async def _take_in_turn(self) -> AnyJob | None:
         assert self._options.rate is not None
