@@ -58,9 +58,9 @@ def signal_group(process: asyncio.subprocess.Process, number: int) -> None:
 
 def load_function(target: str) -> Callable[[Any], Any]:
     """Import a handler. Modules are also searched in the current directory. Raises NotLoaded and ConfigError."""
-    place, _, name = target.rpartition(":")
+    location, _, name = target.rpartition(":")
     try:
-        found: Callable[[Any], Any] = reduce(getattr, name.split("."), _load_module(place))
+        found: Callable[[Any], Any] = reduce(getattr, name.split("."), _load_module(location))
     except (Exception, SystemExit) as error:
         frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
         line = f" ({frames[-1].filename}:{frames[-1].lineno})" if frames else ""
@@ -69,11 +69,11 @@ def load_function(target: str) -> Callable[[Any], Any]:
     return found
 
 
-def _load_module(place: str) -> Any:
-    if not place.endswith(".py"):
+def _load_module(location: str) -> Any:
+    if not location.endswith(".py"):
         sys.path.insert(0, os.getcwd())
-        return importlib.import_module(place)
-    path = Path(place).resolve()
+        return importlib.import_module(location)
+    path = Path(location).resolve()
     sys.path.insert(0, str(path.parent))
     spec = importlib.util.spec_from_file_location(path.stem, path)
     assert spec is not None
