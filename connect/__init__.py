@@ -4,7 +4,7 @@ See docs/connect.md.
 """
 
 from .connector import Sink, Source
-from .model import Bad, Batch, Position, Record
+from .model import Bad, Batch, CaughtUp, DestinationError, Position, Record, Waiting
 from .secrets import Secret
 
-__all__ = ["Bad", "Batch", "Position", "Record", "Secret", "Sink", "Source"]
+__all__ = ["Bad", "Batch", "CaughtUp", "DestinationError", "Position", "Record", "Secret", "Sink", "Source", "Waiting"]

@@ -117,7 +117,13 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
         raise ConfigError("a sink needs topics.", hint='Add topics = ["orders"].')
     if issubclass(kind, Source) and topics:
         raise ConfigError("topics is for sinks.", hint=f"{use} has these settings: {', '.join(settings_of(kind))}.")
-    return Configured(name, kind, lambda: configured(kind, own), topics, _transforms(given), _use_schema(kind, given))
+
+    def make() -> Connector:
+        connector = configured(kind, own)
+        connector.connector_name = name
+        return connector
+
+    return Configured(name, kind, make, topics, _transforms(given), _use_schema(kind, given))
 
 
 def _use_schema(kind: type[Connector], given: Mapping[str, Any]) -> bool:

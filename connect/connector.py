@@ -1,7 +1,8 @@
 """The base classes of connectors. Their typed fields are their settings."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import Any
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, cast
 
 from ottla.client import Client
 
@@ -10,6 +11,9 @@ from .model import Batch, Items
 
 class Connector:
     """A connection to another system. ``open`` and ``close`` may be left out."""
+
+    connector_name = ""
+    """The name that the user has given this connector. It is set before any method is called."""
 
     def attach(self, client: Client) -> None:
         """Get the client of Ottla's cluster. Few connectors need it, such as to create topics."""
@@ -26,6 +30,9 @@ class Source(Connector):
 
     All methods may be plain functions, too. These run in a thread.
     """
+
+    stored_positions = cast("Sequence[Any]", ())
+    """The positions of all units. They are set before ``remove`` and ``held_back`` are called."""
 
     async def units(self) -> Iterable[Any]:
         """Return what can be read side by side, such as files or tables. Asked again and again."""
@@ -67,6 +74,13 @@ class Sink(Connector):
     batch_records = 5_000
     batch_bytes = 4_000_000
     batch_s = 0.2
+
+    topic_ids = cast("Mapping[str, str]", MappingProxyType({}))
+    """The id of each topic by its name. It is set before ``offsets`` and ``write`` are called for the topic."""
+    checks_topic_ids = False
+    """Whether ``offsets`` leaves out what was stored for another id, so that a topic that was made again is read anew."""
+    applies_truncate = False
+    """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
 
     async def write(self, batch: Batch) -> Mapping[tuple[str, int], int] | None:
         """Store all records. If it raises an error, they come again.

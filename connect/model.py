@@ -39,26 +39,42 @@ class Record:
 class Records:
     """Many records of a source for one topic. They cost a fraction of single ones, unless there are transforms.
 
-    ``position`` says where the source goes on reading after the last one.
+    ``position`` says where the source goes on reading after the last one. All have the same ``headers``.
     """
 
     topic: str
     keys: list[bytes]
     values: list[bytes]
     position: Any = None
+    headers: Headers = ()
 
     def __len__(self) -> int:
         return len(self.values)
 
     def __iter__(self) -> Iterator[Record]:
         for key, value in zip(self.keys, self.values, strict=True):
-            yield Record(self.topic, value.decode(), key.decode())
+            yield Record(self.topic, value.decode(), key.decode(), self.headers)
 
 
 class Position(NamedTuple):
     """A source yields it to go on without a record."""
 
     value: Any
+
+
+@dataclass(frozen=True, slots=True)
+class CaughtUp:
+    """A source whose ``read`` does not end yields it when it has read everything, until it yields a record again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """A source yields it while it cannot go on, such as ``Waiting("the transaction 812 to end")``.
+
+    It holds until the source yields ``CaughtUp``, another reason, or an empty one.
+    """
+
+    reason: str
 
 
 class Batch(Sequence[Record]):
@@ -137,6 +153,13 @@ class Bad(Exception):
         self.position: Any = None
 
 
+class DestinationError(Exception):
+    """A sink raises it for a fault of the destination, such as a missing column or a write block.
+
+    The sink is held until the fault is repaired. No record becomes a dead letter.
+    """
+
+
 Item = Record | Records | Bad
-Items = Sequence[Item] | Item | Position
+Items = Sequence[Item] | Item | Position | CaughtUp | Waiting
 """The items that a source yields. A list of records costs less than single ones."""

@@ -10,7 +10,7 @@ from ottla.client import ConsumerRecord, OttlaError, RecordColumns, TopicNotFoun
 
 from .configuration import Configured
 from .connector import Sink, Source
-from .model import Bad, Batch, Item, Position, Record, Records
+from .model import Bad, Batch, CaughtUp, Item, Position, Record, Records, Waiting
 from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import encoded
@@ -56,7 +56,7 @@ async def _of_source(source: Source, transform: Transform, form: Form | None, co
         for unit in await call(source.units):
             async with aclosing(_until_quiet(iterate(source.sample, threads, unit))) as items:
                 async for item in items:
-                    if isinstance(item, Position):
+                    if isinstance(item, Position | CaughtUp | Waiting):
                         continue
                     for entry in (item,) if isinstance(item, Item) else item:
                         for record in entry if isinstance(entry, Records) else (entry,):

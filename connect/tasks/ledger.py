@@ -83,7 +83,7 @@ class _Outputs:
         columns, count = self._waiting[records.topic, None], len(records)
         columns.values.extend(records.values)
         columns.keys.extend(records.keys)
-        columns.headers.extend(repeat((), count))
+        columns.headers.extend(repeat(records.headers, count))
         columns.times.extend(repeat(time.time_ns() // 1_000_000, count))
         return True
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ..connector import Source
-from ..model import Bad, Item, Position, Record, Records
+from ..model import Bad, CaughtUp, Item, Position, Record, Records, Waiting
 from .calls import call, iterate
 from .encoding import unit_key
 from .ledger import SourceLedger, SourceOutputs
@@ -112,6 +112,10 @@ class SourceTask:
             position = self._positions.get(key)
             is_quiet = True
             async for item in iterate(self._source.read, self._threads, unit, position):
+                if isinstance(item, CaughtUp | Waiting):
+                    if isinstance(item, CaughtUp):
+                        self._quiet.add(key)
+                    continue
                 is_quiet = False
                 self._quiet.discard(key)
                 self._waiting.append((unit, item))

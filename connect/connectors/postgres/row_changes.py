@@ -1,0 +1,57 @@
+"""The changes of a table's rows as the server reports them, and the interface of the formats that make records."""
+
+from collections.abc import Mapping
+from typing import Literal, NamedTuple, Protocol
+
+from ...model import Record
+
+
+class ColumnType(NamedTuple):
+    """The type of a column. A domain is replaced by its base type, also as the element of an array."""
+
+    oid: int
+    modifier: int  # as in pg_attribute.atttypmod; -1 if there is none
+    name: str  # as in pg_type.typname, such as ``int4`` or ``citext``
+    kind: str  # as in pg_type.typtype: b(ase), c(omposite), e(num), r(ange) or m(ultirange)
+    element: "ColumnType | None" = None  # of an array
+    delimiter: str = ","  # between the elements of an array of this type
+    is_domain: bool = False  # whether the declared type is a domain
+
+
+class TableSchema(NamedTuple):
+    """A table as it was at the time of a change, without the columns that are not sent."""
+
+    schema: str
+    name: str
+    topic: str
+    columns: Mapping[str, ColumnType]  # in the order of the table
+    key: tuple[str, ...]  # in the order of the primary key, which may differ from that of the columns
+
+
+TextRow = dict[str, str | None]
+"""Values as the output functions of their types write them, with the session settings of ``replication.OPTIONS``."""
+
+
+class RowChange(NamedTuple):
+    """A row that was read (r), inserted (c), updated (u) or deleted (d), or a table that was truncated (t).
+
+    ``old`` has all columns under REPLICA IDENTITY FULL. Otherwise it has the key's columns for a delete and for an
+    update that changes the key, and is None for other updates. ``new`` lacks unchanged TOAST values that were not read.
+    """
+
+    operation: Literal["r", "c", "u", "d", "t"]
+    old: TextRow | None
+    new: TextRow | None
+    lsn: int
+    transaction: int | None  # None for rows that were read
+    time_us: int  # of the commit or of the reading, since 1970
+
+
+class RecordFormat(Protocol):
+    """Makes the records of one table. The source adds the headers ``ottla.key`` and ``ottla.table``."""
+
+    key_names: tuple[str, ...]
+    """The key's columns, in the order of the record's key."""
+
+    def records(self, change: RowChange) -> list[Record]:
+        """Return the records of a change. The last one has the new row, if there is one."""

@@ -1,0 +1,67 @@
+"""The headers with which a source describes the rows of a table, so that a sink can make an exact copy.
+
+Keys and values say nothing about the names of key columns, the types of columns, or TRUNCATE. These headers do:
+
+==================  ==================================================================================================
+``ottla.key``       A JSON list: the names of the key's columns, in the order of the record's key.
+``ottla.table``     A ``TableHeader`` as JSON. All records of a table have the same bytes until the table changes.
+``ottla.nulls``     A JSON list: the columns whose ``null`` is the JSON value, and not SQL's NULL.
+``ottla.obsolete``  The record lacks columns that could not be read, because a later change has removed its row. A sink
+                    updates the row if it has one, and otherwise skips the record.
+``ottla.truncate``  The record is no row. It announces a new generation of the table, which may stay empty.
+==================  ==================================================================================================
+
+**Generations.** The rows of a table are spread over the partitions of its topic, which have no common order, so one
+record cannot say "delete everything before me". Instead each record names the generation of its table, and TRUNCATE
+begins a higher one. A sink that meets a higher generation deletes all rows first, in the same transaction. Records of a
+lower generation that it meets afterwards, in other partitions, are superseded, and it skips them.
+"""
+
+from functools import lru_cache
+
+import msgspec
+
+from .model import Headers
+
+KEY, TABLE, NULLS, OBSOLETE, TRUNCATE = "ottla.key", "ottla.table", "ottla.nulls", "ottla.obsolete", "ottla.truncate"
+TRUNCATE_KEY = b"__ottla.truncate"
+"""The key of a record with the header ``ottla.truncate``, since compacted topics need one."""
+
+
+class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Where a row comes from. Generations are comparable if ``source``, ``schema`` and ``table`` are equal."""
+
+    source: str
+    """The name of the connector."""
+    schema: str
+    table: str
+    generation: int = 0
+    truncated: bool = False
+    """Whether the generation replaces earlier records, also those without this header.
+
+    If it is False, the generation began with a first copy. It then replaces only lower generations that a sink knows.
+    """
+    columns: dict[str, str] = {}
+    """The type of each column, such as ``numeric(10,2)`` or ``integer[]``; empty if the source does not send them.
+
+    These are built-in types of ``dialect``: a domain is its base type, and an enum or a composite type is ``text``.
+    """
+    dialect: str = "postgresql"
+    """``postgresql`` or ``sqlite``."""
+
+
+def header(headers: Headers, name: str) -> bytes | None:
+    """Return the value of the last header with this name, or None."""
+    return next((value or b"" for key, value in reversed(headers) if key == name), None)
+
+
+@lru_cache(maxsize=1024)
+def parse_table(value: bytes) -> TableHeader:
+    """Decode the header ``ottla.table``. Raises msgspec.MsgspecError."""
+    return msgspec.json.decode(value, type=TableHeader)
+
+
+@lru_cache(maxsize=1024)
+def parse_names(value: bytes) -> tuple[str, ...]:
+    """Decode the header ``ottla.key`` or ``ottla.nulls``. Raises msgspec.MsgspecError."""
+    return msgspec.json.decode(value, type=tuple[str, ...])
