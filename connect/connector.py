@@ -78,7 +78,7 @@ class Sink(Connector):
     topic_ids = cast("Mapping[str, str]", MappingProxyType({}))
     """The id of each topic by its name. It is set before ``offsets`` and ``write`` are called for the topic."""
     checks_topic_ids = False
-    """Whether ``offsets`` leaves out what was stored for another id, so that a topic that was made again is read anew."""
+    """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read anew."""
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
 
