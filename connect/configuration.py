@@ -53,7 +53,7 @@ EXTRAS = {
 OF_OURS = ("transforms.", "predicates")
 """The first parts of the names of settings for Kafka's transforms."""
 ENTRY_POINTS = "ottla.connect"
-OURS = ("use", "topics", "transforms", "use_schema", "tasks_max", "memory_max", "python")
+OURS = ("use", "topics", "transforms", "use_schema", "errors_tolerance", "tasks_max", "memory_max", "python")
 """Settings that each connector has, beside its own. The last three are for workers."""
 
 
@@ -95,7 +95,7 @@ def read_tables(path: Path) -> dict[str, dict[str, Any]]:
     for name, given in tables.items():
         if not isinstance(given, dict):
             raise ConfigError(f"{path}: {name} is outside of a connector.", hint="Begin each connector with [NAME].")
-        for first in ("tasks", "memory"):  # TOML reads tasks.max as a table
+        for first in ("tasks", "memory", "errors"):  # TOML reads tasks.max as a table
             if isinstance(given.get(first), dict):
                 given |= {f"{first}.{last}": value for last, value in given.pop(first).items()}
     if not tables:
@@ -117,10 +117,15 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
         raise ConfigError("a sink needs topics.", hint='Add topics = ["orders"].')
     if issubclass(kind, Source) and topics:
         raise ConfigError("topics is for sinks.", hint=f"{use} has these settings: {', '.join(settings_of(kind))}.")
+    tolerance = next((value for key, value in given.items() if normal_name(key) == "errors_tolerance"), None)
+    if tolerance not in (None, "all", "none"):
+        raise ConfigError(f"errors.tolerance is {tolerance!r:.100}.", hint="Give all or none.")
 
     def make() -> Connector:
         connector = configured(kind, own)
         connector.connector_name = name
+        if tolerance is not None:
+            connector.errors_tolerance = tolerance
         return connector
 
     return Configured(name, kind, make, topics, _transforms(given), _use_schema(kind, given))

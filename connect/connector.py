@@ -14,6 +14,8 @@ class Connector:
 
     connector_name = ""
     """The name that the user has given this connector. It is set before any method is called."""
+    errors_tolerance = "all"
+    """The setting ``errors.tolerance``. With ``none`` the connector stops at a bad record, and makes no dead letter."""
 
     def attach(self, client: Client) -> None:
         """Get the client of Ottla's cluster. Few connectors need it, such as to create topics."""
@@ -79,6 +81,8 @@ class Sink(Connector):
     """The id of each topic by its name. It is set before ``offsets`` and ``write`` are called for the topic."""
     checks_topic_ids = False
     """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read anew."""
+    identifies_by_offset = False
+    """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
 

@@ -73,6 +73,11 @@ class MemoryOutputs:
         """See SourceOutputs.store."""
         self.positions[unit_key("", unit)] = position_value(position)
 
+    def savepoint(self) -> Callable[[], None]:
+        """See SourceOutputs.savepoint."""
+        count = len(self.records)
+        return lambda: self.records.__delitem__(slice(count, None))
+
     async def room(self) -> None:
         """See SourceOutputs.room."""
 

@@ -32,7 +32,7 @@ def set_target(name: str, target: str, servers: str, group: str) -> None:
     """Start, pause or stop a connector."""
     properties = _change(name, lambda _: targeted(name, Target(target)), servers, group)
     if target == Target.STOPPED:
-        tell_held_back(name, properties)
+        tell_held_back(name, properties, servers, group_of(group).offsets)
 
 
 def restart(name: str, servers: str, group: str) -> None:

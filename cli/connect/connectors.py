@@ -52,7 +52,7 @@ def show(name: str, servers: str, group: str, output: Output, watch: bool) -> No
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         _print(found.connectors[name], lag, output)
-        tell_held_back(name, found.connectors[name].properties)
+        tell_held_back(name, found.connectors[name].properties, servers, group_of(group).offsets)
         if not watch:
             return
         sys.stdout.flush()

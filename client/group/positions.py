@@ -132,6 +132,11 @@ class GroupPlaces(ABC):
         return found
 
 
+def topic_id_of(consumer: GroupPlaces, topic: str, partition: int) -> str:
+    """Return the id of the topic from which a group consumer reads an assigned partition. Raises NotAssigned."""
+    return consumer._partition(topic, partition).target.topic_id
+
+
 def is_at_end(consumer: GroupPlaces, topic: str, partition: int) -> bool:
     """Return whether a group consumer has handed out all records of a partition.
 

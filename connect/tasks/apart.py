@@ -1,11 +1,24 @@
-"""Finds the records that make a batch fail."""
+"""Finds the records that make a batch fail.
+
+A batch that fails is bisected. A record for which the sink raises Bad is bad. A record that fails alone with another
+error is a *suspect*, since the destination may be at fault. It is bad only once a *witness* was written: a later record
+of the same topic that has all its fields. A delete, or a row without the new column, proves nothing.
+
+Where records may be written twice, suspects are tried once more after their witnesses, because the destination may have
+recovered in between. A sink that stores its offsets cannot go back, so it gets later records only with a witness.
+"""
 
 import asyncio
 import errno
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from ..model import Bad, Batch
+import msgspec
+
+from ottla.client import ConfigError
+
+from ..model import Bad, Batch, DestinationError, Record
+from .progress import name_of, not_tolerated
 
 SINGLES_MAX = 100
 """If so many single records in a row cannot be written, the destination is at fault, not they."""
@@ -44,55 +57,179 @@ def is_dropped(error: Exception) -> bool:
     return is_known or by_name or (isinstance(error, OSError) and error.errno in DROPPED)
 
 
-async def write_apart(write: Callable[[Batch], Awaitable[None]], batch: Batch) -> Outcome:
+Write = Callable[[Batch], Awaitable[object]]
+"""Writes records. It returns False if none of them has reached the destination, because transforms dropped them."""
+
+
+class Policy(NamedTuple):
+    """How a batch that fails is handled."""
+
+    tolerates: bool = True
+    """If False, the first bad record ends the batch with a ConfigError, and no record after a suspect is written."""
+    replays: bool = False
+    """Whether records may be written again after later ones."""
+    before_write: Callable[[Sequence[Bad], Sequence[Bad]], Awaitable[None]] | None = None
+    """Gets the bad records and the suspects that the next write passes. Its errors are raised."""
+
+
+async def write_apart(write: Write, batch: Batch, policy: Policy | None = None) -> Outcome:
     """Write a batch, and if it fails its halves, down to the records that fail alone.
 
-    Such a record is bad if a later one was written. Otherwise the destination may have gone. If it does not answer, no
-    later record is tried: it may come back at any moment, and that would say nothing against the earlier ones. But if
-    it ends the connection at a record again and again, later ones are tried directly after that.
+    If the destination does not answer or raises DestinationError, no later record is tried. But if it ends the
+    connection at a record again and again, later ones are tried directly after that.
     """
-    done, bad = 0, list[Bad]()
-    suspects: list[Bad] = []  # since the last success
-    error: Exception | None = None
-    parts = [batch] if batch else []
-    now_s = asyncio.get_running_loop().time
-    until_s = now_s() + FAILING_S
-    while parts and len(suspects) < SINGLES_MAX and (error is None or now_s() < until_s):
-        part = parts.pop()
-        try:
-            if len(part) > 1 or suspects:
-                await write(part)
+    return await _Bisection(write, batch, policy or Policy()).run()
+
+
+class _Bisection:
+    """The state of one ``write_apart``."""
+
+    def __init__(self, write: Write, batch: Batch, policy: Policy) -> None:
+        self._write = write
+        self._batch = batch
+        self._policy = policy
+        self._parts = [batch] if batch else []  # the next one is last
+        self._done = self._tried = 0  # The records between these depend on the suspects.
+        self._bad: list[Bad] = []
+        self._pending: list[Bad] = []  # the suspects, and the bad records after the first one
+        self._suspects: list[Bad] = []
+        self._unproven: list[Bad] = []  # the suspects without a witness
+        self._merged_at = -1
+        self._error: Exception | None = None
+
+    async def run(self) -> Outcome:
+        now_s = asyncio.get_running_loop().time
+        until_s = now_s() + FAILING_S
+        while self._parts and len(self._suspects) < SINGLES_MAX and (self._error is None or now_s() < until_s):
+            part = self._next_part()
+            if part is None:
+                break
+            if self._policy.before_write is not None and (self._bad or self._pending):
+                await self._policy.before_write(self._bad, self._pending)
+            done = self._done
+            try:
+                is_single = len(part) == 1 and not self._suspects
+                result = await (_write_one(self._write, part) if is_single else self._write(part))
+            except Exception as raised:
+                goes_on = self._failed(part, raised)
             else:
-                await _write_one(write, part)
-        except Exception as raised:
-            if isinstance(raised, Bad) and any(record is raised.record for record in part):
-                place = next(index for index, record in enumerate(part) if record is raised.record)
-                if len(part) > 1:
-                    pieces = part[place + 1 :], part[place : place + 1], part[:place]
-                    parts += filter(len, pieces)
-                elif suspects:  # the connector may have refused it without asking the destination
-                    suspects.append(raised)
-                else:
-                    bad.append(raised)
-                    done += 1
-                continue
-            error = raised
-            if len(part) == 1:
-                if is_away(raised) and (not is_dropped(raised) or len(suspects) == DROPPED_MAX):
-                    break
-                suspects.append(Bad(part[0], f"{type(raised).__name__}: {raised}"))
-            else:
-                middle = len(part) // 2
-                parts += [part[middle:], part[:middle]]
+                goes_on = await self._succeeded(part, is_written=result is not False)
+            if not goes_on:
+                break
+            if self._done > done:
+                until_s = now_s() + FAILING_S
+        if self._done == len(self._batch):
+            return Outcome(self._done, self._bad, None)
+        if self._suspects and self._error is not None:
+            self._error.add_note(f"The sink is held at {name_of(self._suspects[0].record)}.")
+        return Outcome(self._done, self._bad, self._error)
+
+    def _next_part(self) -> Batch | None:
+        """Return the records to write next, or None if none may pass the suspects."""
+        part = self._parts.pop()
+        while not self._policy.replays and _without_witness(self._unproven, part):
+            if not self._parts or self._merged_at == self._tried:
+                return None
+            part = Batch([*part, *self._parts.pop()])
+            if not _without_witness(self._unproven, part):
+                self._merged_at = self._tried  # if it fails, its halves are not merged again
+        return part
+
+    def _failed(self, part: Batch, error: Exception) -> bool:
+        """Handle the error of a write. Returns whether to go on."""
+        if isinstance(error, Bad) and (index := index_of(error.record, part)) is not None:
+            if len(part) > 1:
+                self._parts += filter(len, (part[index + 1 :], part[index : index + 1], part[:index]))
+                return True
+            error.record = part[0]
+            return self._refused(error)
+        self._error = error
+        if isinstance(error, DestinationError | ConfigError):
+            return False
+        if len(part) > 1:
+            middle = len(part) // 2
+            self._parts += [part[middle:], part[:middle]]
+            return True
+        if is_away(error) and (not is_dropped(error) or len(self._suspects) == DROPPED_MAX):
+            return False
+        suspect = Bad(part[0], f"{type(error).__name__}: {error}")
+        for found in (self._pending, self._suspects, self._unproven):
+            found.append(suspect)
+        self._tried += 1
+        return self._policy.tolerates
+
+    def _refused(self, bad: Bad) -> bool:
+        if not self._policy.tolerates:
+            self._error = not_tolerated(bad)
+            return False
+        self._tried += 1
+        if self._suspects:  # the connector may have refused it without asking the destination
+            self._pending.append(bad)
         else:
-            bad += suspects
-            done += len(suspects) + len(part)
-            suspects = []
-            until_s = now_s() + FAILING_S
-    return Outcome(done, bad, error if done < len(batch) else None)
+            self._bad.append(bad)
+            self._done = self._tried
+        return True
+
+    async def _succeeded(self, part: Batch, is_written: bool) -> bool:
+        """Handle a write that has succeeded. Returns whether to go on."""
+        self._tried += len(part)
+        if is_written:
+            self._unproven = _without_witness(self._unproven, part)
+        if self._unproven:
+            return True
+        if self._policy.replays and not await self._suspects_fail_again():
+            return False
+        self._bad += self._pending
+        self._pending, self._suspects = [], []
+        self._done = self._tried
+        return True
+
+    async def _suspects_fail_again(self) -> bool:
+        """Try each suspect once more. If one is written, the destination was at fault, and all come again in order."""
+        for suspect in self._suspects:
+            try:
+                await self._write(Batch([suspect.record]))
+            except Exception as error:
+                if isinstance(error, DestinationError | ConfigError) or (is_away(error) and not is_dropped(error)):
+                    self._error = error
+                    return False
+            else:
+                return False
+        return True
 
 
-async def _write_one(write: Callable[[Batch], Awaitable[None]], part: Batch) -> None:
+def index_of(record: Record, part: Batch) -> int | None:
+    """Return the index of a record in a batch. A sink that reads columns makes its own object for it."""
+    found = next((index for index, each in enumerate(part) if each is record), None)
+    if found is None and record.offset is not None:
+        place = record.topic, record.partition, record.offset
+        return next((n for n, each in enumerate(part) if (each.topic, each.partition, each.offset) == place), None)
+    return found
+
+
+def _without_witness(suspects: list[Bad], part: Batch) -> list[Bad]:
+    """Return the suspects for which ``part`` has no witness."""
+    left = [(suspect, _fields(suspect.record)) for suspect in suspects]
+    for record in part if left else ():
+        fields = _fields(record)
+        left = [(each, needed) for each, needed in left if each.record.topic != record.topic or not needed <= fields]
+        if not left:
+            break
+    return [suspect for suspect, _ in left]
+
+
+def _fields(record: Record) -> frozenset[str | None]:
+    """Return the names of the fields of a JSON object, and None for any value. A tombstone has neither."""
+    if record.value is None:
+        return frozenset()
+    try:
+        value = record.json
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        value = None
+    return frozenset((None, *value)) if isinstance(value, dict) else frozenset((None,))
+
+
+async def _write_one(write: Write, part: Batch) -> object:
     """Write a single record, again if the destination ends the connection. Raises the last error."""
     for _ in range(DROPS - 1):
         try:

@@ -2,13 +2,19 @@
 
 import asyncio
 import inspect
+import threading
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from itertools import islice
 from typing import Any
 
-AT_ONCE = 500
-"""A plain generator yields so many items before the event loop gets them."""
+from ..model import CaughtUp, Waiting
+from .encoding import size_of
+
+AT_ONCE, BYTES_AT_ONCE = 500, 4 << 20
+"""A plain generator runs ahead of the event loop by at most so many items, or bytes."""
+HAND_OVER_S = 0.1
+"""The event loop gets the items of a plain generator that blocks after this time."""
 
 
 def _end_if_cancelled() -> None:
@@ -53,6 +59,31 @@ async def iterate(
         return
     loop = asyncio.get_running_loop()
     plain: Iterator[Any] = iter(items)
-    while some := await _finished(loop.run_in_executor(threads, lambda: list(islice(plain, AT_ONCE)))):
-        for item in some:
-            yield item
+    ready: deque[Any] = deque()
+    stop = threading.Event()
+    has_more = True
+    while has_more:
+        working = loop.run_in_executor(threads, _advance, plain, ready, stop)
+        try:
+            while ready or not working.done():
+                if not ready:
+                    await asyncio.wait([working], timeout=HAND_OVER_S)
+                while ready:
+                    yield ready.popleft()
+        except BaseException:
+            stop.set()
+            await asyncio.wait([working])  # ``close`` must not run beside the thread
+            _ = working.cancelled() or working.exception()
+            raise
+        has_more = working.result()
+
+
+def _advance(items: Iterator[Any], ready: deque[Any], stop: threading.Event) -> bool:
+    """Move the next items to ``ready``, in a thread. Returns False at the end."""
+    size = 0
+    for count, item in enumerate(items, 1):
+        size += size_of(item)
+        ready.append(item)
+        if count == AT_ONCE or size >= BYTES_AT_ONCE or stop.is_set() or isinstance(item, CaughtUp | Waiting):
+            return True
+    return False

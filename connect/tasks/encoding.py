@@ -6,6 +6,10 @@ import msgspec
 
 from ottla.client import ConfigError
 
+from ..model import Bad, Position, Record, Records
+
+RECORD_BYTES = 200
+"""The memory of a record without its key and value."""
 _JSON = msgspec.json.Encoder(decimal_format="number", uuid_format="canonical")
 
 
@@ -18,6 +22,32 @@ def encoded(given: Any) -> bytes | None:
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     return _JSON.encode(given)
+
+
+def size_of(item: Any) -> int:
+    """Return about how much memory an item of a source takes, in bytes."""
+    if isinstance(item, Record):
+        value, key = item.value, item.key
+        size = RECORD_BYTES + (len(value) if isinstance(value, bytes | str) else _encoded_size(value))
+        if key is not None:
+            size += len(key) if isinstance(key, bytes | str) else _encoded_size(key)
+        for _, text in item.headers:
+            size += len(text or b"")
+        return size
+    if isinstance(item, Records):
+        return sum(map(len, filter(None, item.values))) + sum(map(len, filter(None, item.keys))) + 80 * len(item)
+    if isinstance(item, Bad):
+        return size_of(item.record)
+    if isinstance(item, list | tuple) and not isinstance(item, Position):
+        return sum(map(size_of, item))
+    return RECORD_BYTES
+
+
+def _encoded_size(given: Any) -> int:
+    try:
+        return len(encoded(given) or b"")
+    except (TypeError, ValueError):  # a transform may still make something of it
+        return 0
 
 
 def unit_key(connector: str, unit: Any) -> bytes:

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from itertools import accumulate
 
 from ottla.client import Client, GroupConsumer
+from ottla.client.group.positions import topic_id_of
 from ottla.client.schemas.readable import Readable
 from ottla.client.serializers import ClusterCodec
 
@@ -67,6 +68,7 @@ async def group_inputs(client: Client, name: str, topics: Sequence[str], sink: S
     """Join the sink's group, and begin where the sink says that its destination is, or at the group's commits."""
 
     async def begin(places: Collection[Place]) -> None:
+        sink.topic_ids = {**sink.topic_ids, **{place[0]: topic_id_of(consumer, *place) for place in places}}
         for (topic, partition), offset in (await call(sink.offsets, list(places))).items():
             await consumer.seek(topic, partition, offset)
 

@@ -3,14 +3,14 @@
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from ottla.client import BufferFull, Client, ConfigError, RecordTooLarge, TopicExists, Transaction
+from ottla.client import BufferFull, Client, ConfigError, RecordTooLarge, TopicExists, TopicNotFound, Transaction
 
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, position_of, position_value, unit_key
@@ -18,7 +18,7 @@ from .encoding import encoded, position_of, position_value, unit_key
 OFFSETS = "connect-offsets"
 OFFSETS_PARTITIONS = 25
 PAUSE_S = 0.05
-RECORDS_AT_ONCE = 2_000
+RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
 """A stored record has about so many bytes more than its key and value."""
@@ -35,6 +35,9 @@ class SourceOutputs(Protocol):
 
     def store(self, unit: Any, position: Any) -> None:
         """Store how far a unit was read."""
+
+    def savepoint(self) -> Callable[[], None]:
+        """Return a function that takes back the records that are written from now on. ``room`` ends its validity."""
 
     async def room(self) -> None:
         """Wait until there is room for more records."""
@@ -91,6 +94,17 @@ class _Outputs:
         """See SourceOutputs.store."""
         self._put(self._ledger.offsets, position_value(position), unit_key(self._name, unit))
 
+    def savepoint(self) -> Callable[[], None]:
+        """See SourceOutputs.savepoint."""
+        lengths = {place: len(columns.values) for place, columns in self._waiting.items()}
+
+        def roll_back() -> None:
+            for place, columns in self._waiting.items():
+                for column in columns:
+                    del column[lengths.get(place, 0) :]
+
+        return roll_back
+
     def _put(
         self,
         topic: str,
@@ -111,8 +125,7 @@ class _Outputs:
         waiting, self._waiting = self._waiting, defaultdict(self._waiting.default_factory)
         self._ledger.topics.update(topic for topic, _ in waiting)
         for (topic, partition), columns in waiting.items():
-            for begin in range(0, len(columns.values), RECORDS_AT_ONCE):
-                part = slice(begin, begin + RECORDS_AT_ONCE)
+            for part in _slices(columns.values):
                 values, keys, headers, times = columns
                 await self._send(topic, partition, _Columns(values[part], keys[part], headers[part], times[part]))
                 await asyncio.sleep(0)  # so that the source can ask for more meanwhile
@@ -129,6 +142,17 @@ class _Outputs:
             except RecordTooLarge as error:  # this transaction is lost; the next one leaves such records out
                 self._ledger.limits[topic] = error.limit
                 raise
+
+
+def _slices(values: list[bytes | None]) -> Iterator[slice]:
+    """Divide records into parts that the producer's buffer has room for."""
+    begin = 0
+    while begin < len(values):
+        count = RECORDS_AT_ONCE
+        while count > 1 and sum(map(len, filter(None, values[begin : begin + count]))) > BYTES_AT_ONCE:
+            count //= 2
+        yield slice(begin, begin + count)
+        begin += count
 
 
 def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
@@ -196,6 +220,14 @@ async def read_positions(
             if record.key is not None and record.key.startswith(start):
                 found[record.key] = None if record.value is None else position_of(record.value)
     return [(msgspec.json.decode(key)[1], position) for key, position in found.items() if position is not None]
+
+
+async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True) -> list[Any]:
+    """Return the positions of all units of a source, for ``Source.stored_positions``."""
+    try:
+        return [position for _, position in await read_positions(client, name, topic, waits=waits)]
+    except TopicNotFound:
+        return []
 
 
 async def forget_positions(client: Client, name: str, group: str = "connect", topic: str = OFFSETS) -> None:

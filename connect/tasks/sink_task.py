@@ -1,31 +1,59 @@
 """Runs a sink: it gets the records of its topics, and what it has written is committed."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Protocol, runtime_checkable
 
 from ..connector import Sink
-from ..model import Bad, Batch
-from .apart import is_dropped, write_apart
+from ..model import Bad, Batch, DestinationError, Record
+from ..table_headers import TRUNCATE, header
+from .apart import Policy, index_of, is_dropped, write_apart
 from .calls import call
 from .encoding import encoded
+from .progress import Progress
 from .transforms import UNCHANGED, Transform
 
 Bury = Callable[[list[Bad]], Awaitable[None]]
+Place = tuple[str, int]
+
+NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
 
 class SinkInputs(Protocol):
     """The records for a sink, and how far it has written them."""
 
     async def read(self) -> Batch:
-        """Return the next records of any partitions. Waits for at least one."""
+        """Return the next records of any partitions. Waits for at least one. May raise TopicsChanged."""
 
-    async def commit(self, ends: Mapping[tuple[str, int], int]) -> None:
+    async def commit(self, ends: Mapping[Place, int]) -> None:
         """Store how far the sink has written."""
 
 
+@runtime_checkable
+class TrackedInputs(Protocol):
+    """Inputs that also know the backlog, and account for records which a sink with offsets of its own has passed."""
+
+    def is_behind(self) -> bool:
+        """Whether the topics have records that ``read`` has not returned, or that is not known yet."""
+
+    def wrote(self, ends: Mapping[Place, int]) -> None:
+        """Note the offsets that the destination has stored."""
+
+    async def suspect(self, records: Sequence[Record]) -> None:
+        """Store that earlier records are done, and that these are dead letters if the destination passes them."""
+
+
+class TopicsChanged(Exception):
+    """A topic of the sink was created or deleted, so it must join its group again."""
+
+
 Join = Callable[[Sink], AbstractAsyncContextManager[SinkInputs]]
+
+
+def stores_offsets(sink: Sink) -> bool:
+    """Whether a sink keeps its position in the destination."""
+    return getattr(sink.offsets, "__func__", None) is not Sink.offsets
 
 
 class SinkTask:
@@ -34,50 +62,109 @@ class SinkTask:
     If the destination fails, ``run`` raises its error. The records that it has not written then come again.
     """
 
-    def __init__(self, sink: Sink, join: Join, bury: Bury, transform: Transform = UNCHANGED) -> None:
+    def __init__(
+        self, sink: Sink, join: Join, bury: Bury, transform: Transform = UNCHANGED, progress: Progress | None = None
+    ) -> None:
         self._sink = sink
         self._join = join
         self._bury = bury
         self._transform = transform
+        self.progress = progress or Progress(sink.connector_name)
         self.records = self.dead_letters = 0
         self.has_begun = False  # whether the destination has answered
-        self.is_idle = False  # whether it waits for records
-        self._is_ending = False
+        self._is_reading = self._is_ending = False
         self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
-        self._ahead: dict[tuple[str, int], int] = {}  # where the destination is, if that is further
+        self._replays = not stores_offsets(sink)
+        self._tracked: TrackedInputs | None = None
+        # Of the current batch:
+        self._ahead: dict[Place, int] = {}  # where the destination is, if that is further
+        self._buried = 0
+        self._suspects: list[Bad] = []  # that the inputs have stored
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has written everything, and waits for records."""
+        return self._is_reading and not self._is_behind()
+
+    def _is_behind(self) -> bool:
+        return self._tracked is not None and self._tracked.is_behind()
 
     async def run(self) -> None:
         """Work until cancelled. Raises what the sink raises. What is being written is finished first."""
         self._is_dropped = self._is_gone = False
+        watching = asyncio.create_task(self.progress.watch(lambda: self.is_idle))
         try:
-            await call(self._sink.open)
-            async with self._join(self._sink) as inputs:
-                self.has_begun = True
-                while True:
-                    self.is_idle = True
-                    batch = await inputs.read()
-                    self.is_idle = False
-                    writing = asyncio.create_task(self._write(inputs, batch))
-                    try:
-                        await asyncio.shield(writing)
-                    except asyncio.CancelledError:
-                        self._is_ending = True
-                        await asyncio.wait([writing])
-                        _ = writing.cancelled() or writing.exception()  # it comes again, so nobody needs to know
-                        raise
+            with self.progress.calling("the sink to open"):
+                await call(self._sink.open)
+            self.has_begun = True
+            while True:
+                with suppress(TopicsChanged):
+                    async with self._join(self._sink) as inputs:
+                        await self._copy(inputs)
         finally:
+            watching.cancel()
+            self.progress.flush()
             await call(self._sink.close)
 
-    async def _write_part(self, part: Batch) -> None:
+    async def _copy(self, inputs: SinkInputs) -> None:
+        self._tracked = inputs if isinstance(inputs, TrackedInputs) else None
+        while True:
+            self._is_reading = True
+            try:
+                batch = await inputs.read()
+            finally:
+                self._is_reading = False
+            read_s, is_last = self.progress.now_s(), not self._is_behind()
+            writing = asyncio.create_task(self._write(inputs, batch))
+            try:
+                await asyncio.shield(writing)
+            except asyncio.CancelledError:
+                self._is_ending = True
+                await asyncio.wait([writing])
+                _ = writing.cancelled() or writing.exception()  # it comes again, so nobody needs to know
+                raise
+            if is_last:
+                self.progress.complete(read_s)
+
+    async def _write_part(self, part: Batch) -> bool:
+        """See apart.Write. A Bad that it raises has the record as it was read."""
         if self._is_ending:  # the parts of a batch that has failed come again at the next start
             raise ConnectionError("the sink ends")
-        made = part
-        if self._transform is not UNCHANGED:
-            made = Batch(made for record in part for made in self._transform(record))
-            made.read = part
-            for record in made:
-                record.key, record.value = encoded(record.key), encoded(record.value)
-        if made:
+        made, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)
+        if not made:
+            return False
+        try:
+            if not self._sink.applies_truncate and (truncate := _truncate_in(made)) is not None:
+                raise Bad(truncate, NO_TRUNCATE)
+            await self._write_made(made)
+        except Bad as bad:
+            if origins is not None and (index := index_of(bad.record, made)) is not None:
+                bad.record = origins[index]
+            raise
+        return True
+
+    def _transformed(self, part: Batch) -> tuple[Batch, list[Record]]:
+        """Return the transformed records, and the origin of each. Raises Bad."""
+        records, origins = [], []
+        for origin in part:
+            try:
+                for record in self._transform(origin):
+                    record.key, record.value = encoded(record.key), encoded(record.value)
+                    records.append(record)
+                    origins.append(origin)
+            except Bad as bad:
+                bad.record = origin
+                raise
+            except (OSError, DestinationError):  # of a system that the transform asks
+                raise
+            except Exception as error:
+                raise Bad(origin, f"{type(error).__name__}: {error}") from error
+        made = Batch(records)
+        made.read = part
+        return made, origins
+
+    async def _write_made(self, made: Batch) -> None:
+        with self.progress.calling("the destination to answer a write"):
             if self._is_dropped:
                 await self._open_again()
             try:
@@ -85,6 +172,10 @@ class SinkTask:
             except Exception as error:
                 self._is_dropped = is_dropped(error)
                 raise
+        if self._ahead:
+            self._replays = False
+        if self._tracked is not None:
+            self._tracked.wrote(made.ends)
 
     async def _open_again(self) -> None:
         """Connect again to a destination that has ended the connection. Raises ConnectionError if it has gone."""
@@ -99,13 +190,39 @@ class SinkTask:
         self._is_dropped = self._is_gone = False
 
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
-        outcome = await write_apart(self._write_part, batch)
-        if outcome.bad:
-            await self._bury(outcome.bad)
-            self.dead_letters += len(outcome.bad)
+        self._ahead, self._buried, self._suspects = {}, 0, []
+        before_write = self._before_write if stores_offsets(self._sink) else None
+        policy = Policy(self._sink.errors_tolerance != "none", self._replays, before_write)
+        outcome = await write_apart(self._write_part, batch, policy)
+        await self._bury_new(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
         if outcome.done:
             ends = (batch if outcome.done == len(batch) else batch[: outcome.done]).ends
             await inputs.commit({place: max(end, self._ahead.get(place, 0)) for place, end in ends.items()})
         if outcome.error is not None:
             raise outcome.error
+
+    async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
+        """Account for the records that the next write passes, since it moves the position in the destination."""
+        await self._bury_new(bad)
+        if suspects and suspects != self._suspects and self._tracked is not None:
+            await self._tracked.suspect([each.record for each in suspects])
+            self._suspects = list(suspects)
+
+    async def _bury_new(self, bad: Sequence[Bad]) -> None:
+        if new := list(bad[self._buried :]):
+            await self._bury(new)
+            self._buried = len(bad)
+            self.dead_letters += len(new)
+            for each in new:
+                self.progress.dead_letter(each)
+
+
+def _truncate_in(batch: Batch) -> Record | None:
+    """Return the first record with the header ``ottla.truncate``. Each distinct tuple of headers is searched once."""
+    for columns in batch.columns:
+        headers = columns.headers
+        distinct = headers[:1] if headers.count(headers[0]) == len(headers) else headers
+        if any(name == TRUNCATE for each in distinct for name, _ in each):
+            return next(record for record in batch if header(record.headers, TRUNCATE) is not None)
+    return None

@@ -1,28 +1,28 @@
 """Runs a source: its units are read side by side, and what they yield is written in transactions."""
 
 import asyncio
-import logging
+import math
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from typing import Any
 
 from ..connector import Source
 from ..model import Bad, CaughtUp, Item, Position, Record, Records, Waiting
 from .calls import call, iterate
-from .encoding import unit_key
+from .encoding import size_of, unit_key
 from .ledger import SourceLedger, SourceOutputs
+from .progress import SLOW_S, Progress, not_tolerated
 from .schemas import Form, NoSchema
 from .transforms import UNCHANGED, Transform
-
-log = logging.getLogger("ottla.connect")
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """How long a transaction lasts, and how long if the source is silent."""
 AGAIN_S = 1.0
 """The pause before a unit that has ended is read again, and before units are looked for again."""
-BUFFER_RECORDS = 20_000
-"""Sources are not resumed while so many records wait."""
+BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
+"""Sources are not resumed while so many items, or bytes, wait."""
 THREADS = 8
 
 Bury = Callable[[SourceOutputs, Bad], None]
@@ -62,6 +62,14 @@ class SourceTask:
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-connect")
         self._quiet: set[bytes] = set()  # units that had nothing new when they were read last
         self._has_looked = self._is_open = False
+        self._waiting_bytes = 0
+        self._caught_up_s: dict[bytes, float] = {}  # when each unit had last yielded everything
+        self._asked_s: dict[bytes, float] = {}  # since when ``read`` has been asked for the next item
+        self._letters: list[Bad] = []  # of the open transaction
+        self._sent = 0  # records of the open transaction
+        self._refused: Bad | None = None  # the bad record at which the task stops
+        self._tolerates = source.errors_tolerance != "none"
+        self.progress = Progress(source.connector_name)
         self.records = self.dead_letters = 0
 
     @property
@@ -76,28 +84,43 @@ class SourceTask:
 
     async def run(self) -> None:
         """Work until cancelled. Raises what the source raises."""
+        watching = asyncio.create_task(self.progress.watch(self._sample))
         try:
-            await call(self._source.open)
+            with self.progress.calling("the source to open"):
+                await call(self._source.open)
             self._stored = dict(await self._ledger.positions())
             self._positions = dict(self._stored)
             looking = asyncio.create_task(self._look_for_units())
             try:
                 while True:
                     if self._waiting:
-                        await self._transact()
+                        with self.progress.calling("a transaction to be stored and confirmed"):
+                            await self._transact()
                     self._check(looking)
                     await self._wait(None)
             finally:
                 await self._stop(looking)
         finally:
+            watching.cancel()
+            self.progress.flush()
             self._threads.shutdown(wait=False, cancel_futures=True)
             await call(self._source.close)
+
+    def _sample(self) -> bool:
+        """Report the units whose ``read`` is silent although they have not caught up. Returns ``is_idle``."""
+        since_s = self.progress.now_s() - SLOW_S
+        silent = (key for key, asked_s in self._asked_s.items() if asked_s <= since_s and key not in self._quiet)
+        is_silent = any(not self.progress.is_waiting(key) for key in silent)
+        self.progress.wait_for("read", "the source to yield a record or CaughtUp" if is_silent else "")
+        return self.is_idle
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
     async def _look_for_units(self) -> None:
         while True:
-            for unit in await call(self._source.units):
+            with self.progress.calling("the source to list its units"):
+                units = await call(self._source.units)
+            for unit in units:
                 key = unit_key("", unit)
                 if key not in self._readers:
                     reader = self._readers[key] = asyncio.create_task(self._read(unit))
@@ -108,26 +131,52 @@ class SourceTask:
     async def _read(self, unit: Any) -> None:
         """Read a unit again and again."""
         key = unit_key("", unit)
+        progress = self.progress
         while True:
-            position = self._positions.get(key)
-            is_quiet = True
-            async for item in iterate(self._source.read, self._threads, unit, position):
-                if isinstance(item, CaughtUp | Waiting):
+            has_records = has_waited = False
+            self._asked_s[key] = progress.now_s()
+            async with aclosing(iterate(self._source.read, self._threads, unit, self._positions.get(key))) as items:
+                async for item in items:
                     if isinstance(item, CaughtUp):
-                        self._quiet.add(key)
-                    continue
-                is_quiet = False
-                self._quiet.discard(key)
-                self._waiting.append((unit, item))
-                self._news.set()
-                if len(self._waiting) >= BUFFER_RECORDS:
-                    self._room.clear()
-                    await self._room.wait()
-                position = _position_after(item, position)
-                self._positions[key] = position
-            if is_quiet:
-                self._quiet.add(key)
+                        self._caught_up(key, is_quiet=True)
+                    elif isinstance(item, Waiting):
+                        has_waited = bool(item.reason)
+                        progress.wait_for(key, item.reason)
+                        if has_waited:
+                            self._quiet.discard(key)
+                    else:
+                        has_records |= self._add(key, unit, item)
+                        if len(self._waiting) >= BUFFER_ITEMS or self._waiting_bytes >= BUFFER_BYTES:
+                            del self._asked_s[key]
+                            self._room.clear()
+                            await self._room.wait()
+                    self._asked_s[key] = progress.now_s()
+            del self._asked_s[key]
+            if not (has_waited and progress.is_waiting(key)):
+                self._caught_up(key, is_quiet=key in self._quiet or not has_records)
             await asyncio.sleep(self._again_s)
+
+    def _add(self, key: bytes, unit: Any, item: Any) -> bool:
+        """Queue an item for the next transaction. Returns whether it has records."""
+        has_records = isinstance(item, Record | Bad) or (not isinstance(item, Position) and len(item) > 0)
+        if has_records:
+            self._quiet.discard(key)
+        self._waiting.append((unit, item))
+        self._waiting_bytes += size_of(item)
+        self._positions[key] = _position_after(item, self._positions.get(key))
+        self._news.set()
+        return has_records
+
+    def _caught_up(self, key: bytes, is_quiet: bool) -> None:
+        self._caught_up_s[key] = self.progress.now_s()
+        self.progress.wait_for(key, "")
+        if is_quiet:
+            self._quiet.add(key)
+
+    def _read_as_of_s(self) -> float:
+        """Return the time up to which all units have yielded everything."""
+        behind = self._readers.keys() - self._quiet
+        return min((self._caught_up_s.get(key, -math.inf) for key in behind), default=self.progress.now_s())
 
     def _check(self, looking: "asyncio.Task[None]") -> None:
         """Raise the error of a reader, once what it has yielded before is stored."""
@@ -144,6 +193,7 @@ class SourceTask:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._readers.clear()
         self._waiting.clear()
+        self._waiting_bytes = 0
 
     async def _wait(self, timeout_s: float | None) -> None:
         try:
@@ -160,40 +210,63 @@ class SourceTask:
         began_s = loop.time()
         reached: dict[bytes, tuple[Any, Any]] = {}
         self._is_open = True
+        self._sent, self._letters = 0, []
         async with self._ledger.begin() as outputs:
             while True:
+                as_of_s = self._read_as_of_s()
                 await self._write(outputs, reached)
                 await outputs.room()
                 self._room.set()
                 until_s = began_s + (COMMIT_S if self._waiting else self._quiet_commit_s)
-                if loop.time() >= until_s:
+                if loop.time() >= until_s or self._refused is not None:
                     break
                 await self._wait(until_s - loop.time())
             for unit, position in reached.values():
                 outputs.store(unit, position)
             await outputs.room()
+        self.records += self._sent
+        self.dead_letters += len(self._letters)
+        for bad in self._letters:
+            self.progress.dead_letter(bad)
         for key, (unit, position) in reached.items():
             self._stored[key] = position
             await call(self._source.confirm, unit, position)
+        if self._refused is not None:
+            raise not_tolerated(self._refused)
+        self.progress.complete(as_of_s)
         self._is_open = False
 
     async def _write(self, outputs: SourceOutputs, reached: dict[bytes, tuple[Any, Any]]) -> None:
+        """Write the items that wait. If a bad record stops the task, the records since the last position are not."""
+        roll_back, sent = outputs.savepoint(), self._sent
+        self._waiting_bytes = 0
         for _ in range(len(self._waiting)):
             unit, item = self._waiting.popleft()
-            if isinstance(item, Position):
-                reached[unit_key("", unit)] = unit, item.value
-                continue
-            for entry in (item,) if isinstance(item, Item) else item:
-                if not isinstance(entry, Records):
+            for entry in (item,) if isinstance(item, Item | Position) else item:
+                if isinstance(entry, Records):
+                    await self._write_many(outputs, unit, entry, reached)
+                elif not isinstance(entry, Position):
                     await self._write_one(outputs, unit, entry, reached)
-                elif self._transform is UNCHANGED and self._form is None and outputs.send_all(entry):
-                    self.records += len(entry)
-                else:
-                    for record in entry:
-                        await self._write_one(outputs, unit, record, reached)
-                origin = entry.record if isinstance(entry, Bad) else entry
-                if origin.position is not None:
-                    reached[unit_key("", unit)] = unit, origin.position
+                if self._refused is not None:
+                    roll_back()
+                    self._sent = sent
+                    return
+                position = _position_after(entry, None)
+                if position is not None or isinstance(entry, Position):
+                    reached[unit_key("", unit)] = unit, position
+                    if not self._tolerates:
+                        roll_back, sent = outputs.savepoint(), self._sent
+
+    async def _write_many(
+        self, outputs: SourceOutputs, unit: Any, records: Records, reached: dict[bytes, tuple[Any, Any]]
+    ) -> None:
+        if self._transform is UNCHANGED and self._form is None and outputs.send_all(records):
+            self._sent += len(records)
+            return
+        for record in records:
+            await self._write_one(outputs, unit, record, reached)
+            if self._refused is not None:
+                return
 
     async def _write_one(
         self, outputs: SourceOutputs, unit: Any, record: Record | Bad, reached: dict[bytes, tuple[Any, Any]]
@@ -203,7 +276,7 @@ class SourceTask:
                 raise record
             for made in self._transform(record):
                 outputs.send(made if self._form is None else await self._form(made))
-                self.records += 1
+                self._sent += 1
         except NoSchema:
             raise
         except Exception as error:  # a transform may raise anything
@@ -211,13 +284,20 @@ class SourceTask:
             bad = error if isinstance(error, Bad) else Bad(origin, f"{type(error).__name__}: {error}")
             key = unit_key("", unit)
             bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
+            if not self._tolerates:
+                self._refused = bad
+                return
             self._bury(outputs, bad)
-            self.dead_letters += 1
+            logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
+            logged.unit, logged.position = bad.unit, bad.position
+            self._letters.append(logged)
 
 
 def _position_after(item: Any, position: Any) -> Any:
     if isinstance(item, Position):
         return item.value
-    last = item if isinstance(item, Item) else item[-1] if item else None
-    last = last.record if isinstance(last, Bad) else last
-    return position if last is None or last.position is None else last.position
+    for entry in (item,) if isinstance(item, Item) else reversed(item):
+        found = (entry.record if isinstance(entry, Bad) else entry).position
+        if found is not None:
+            return found
+    return position

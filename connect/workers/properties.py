@@ -110,7 +110,7 @@ def _check_secret(name: str, value: str) -> None:
 
 def properties_of(name: str, given: Mapping[str, Any]) -> dict[str, str]:
     """Return the settings of a connector in a file as texts."""
-    ours = {normal_name(each): each for each in ("tasks.max", MEMORY)}
+    ours = {normal_name(each): each for each in ("tasks.max", "errors.tolerance", MEMORY)}
     own = {ours.get(normal_name(key), key): _text(value) for key, value in given.items() if key != "use"}
     return {"name": name, CLASS: given["use"], **own}
 

@@ -24,7 +24,7 @@ from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letters_of
-from ..tasks.ledger import ClusterLedger, forget_positions
+from ..tasks.ledger import ClusterLedger, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import is_invalid_topic
@@ -120,7 +120,10 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
 async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None:
     """Take away what a source has left in the other system."""
     source = connector.make()
-    if isinstance(source, Source) and await call(source.remove):
+    if not isinstance(source, Source):
+        return
+    source.stored_positions = await stored_positions(client, spec.name, spec.offsets)
+    if await call(source.remove):
         await forget_positions(client, spec.name, spec.group, spec.offsets)
 
 

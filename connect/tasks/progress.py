@@ -1,0 +1,128 @@
+"""The state of a task that operators see: its lag, what it waits for, and its dead letters."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+
+from ottla.client import ConfigError
+
+from ..model import Bad, Record
+from ..secrets import hide
+
+log = logging.getLogger("ottla.connect")
+
+SLOW_S = 30.0
+"""A call that has not returned after this time is reported as waiting."""
+WATCH_S = 1.0
+LINES_MAX, LINES_S = 10, 60.0
+"""So many dead letters in this time get a log line each. Further ones are logged as a count."""
+REASON_MAX = 500
+
+
+class Progress:
+    """The lag of a task, and its reasons to wait. ``watch`` logs them."""
+
+    def __init__(self, name: str = "", now_s: Callable[[], float] = time.monotonic) -> None:
+        self.name = name
+        self.now_s = now_s
+        self._complete_s = now_s()  # everything that the origin had at this time is stored
+        self._reasons: dict[Hashable, str] = {}
+        self._calls: dict[Hashable, tuple[str, float]] = {}  # in progress, and since when
+        self._lines, self._lines_since_s = 0, now_s()
+        self._unlogged = 0
+
+    def complete(self, as_of_s: float) -> None:
+        """Note that everything which the origin had at that time is stored."""
+        self._complete_s = max(self._complete_s, as_of_s)
+
+    def lag_s(self, is_idle: bool) -> float:
+        """Return the time since the task had stored everything."""
+        if is_idle:
+            self.complete(self.now_s())
+            return 0.0
+        return self.now_s() - self._complete_s
+
+    def wait_for(self, key: Hashable, reason: str) -> None:
+        """Set the reason for which a part of the task waits. An empty one removes it."""
+        if reason:
+            self._reasons[key] = hide(reason)[:REASON_MAX]
+        else:
+            self._reasons.pop(key, None)
+
+    def is_waiting(self, key: Hashable) -> bool:
+        """Whether ``wait_for`` has set a reason for this part."""
+        return key in self._reasons
+
+    @contextmanager
+    def calling(self, what: str) -> Iterator[None]:
+        """Report ``what`` as a reason to wait if the block takes longer than SLOW_S."""
+        key = object()
+        self._calls[key] = what, self.now_s()
+        try:
+            yield
+        finally:
+            del self._calls[key]
+
+    @property
+    def waiting(self) -> str:
+        """What the task waits for, or an empty text."""
+        slow = (what for what, since_s in self._calls.values() if self.now_s() - since_s >= SLOW_S)
+        return "; ".join(dict.fromkeys((*self._reasons.values(), *slow)))[: 4 * REASON_MAX]
+
+    def dead_letter(self, bad: Bad) -> None:
+        """Log a dead letter that is stored."""
+        if self.now_s() - self._lines_since_s >= LINES_S:
+            self.flush()
+            self._lines, self._lines_since_s = 0, self.now_s()
+        if self._lines < LINES_MAX:
+            self._lines += 1
+            log.warning("%s made a dead letter of %s: %s", self.name, origin_of(bad), hide(str(bad))[:REASON_MAX])
+        else:
+            self._unlogged += 1
+
+    def flush(self) -> None:
+        """Log the number of dead letters that have no line of their own."""
+        if self._unlogged:
+            message = "%s made %d more dead letters. List them: ottla connect dead %s"
+            log.warning(message, self.name, self._unlogged, self.name)
+            self._unlogged = 0
+
+    async def watch(self, is_idle: Callable[[], bool]) -> None:
+        """Sample the lag, and log each change of what the task waits for, until cancelled."""
+        logged, turns = "", 0
+        while True:
+            await asyncio.sleep(WATCH_S)
+            self.lag_s(is_idle())
+            if (waiting := self.waiting) != logged:
+                logged = waiting
+                if waiting:
+                    log.warning("%s is waiting for %s.", self.name, waiting.removesuffix("."))
+                else:
+                    log.info("%s is no longer waiting.", self.name)
+            turns += 1
+            if turns % 10 == 0:
+                self.flush()
+
+
+def name_of(record: Record) -> str:
+    """Return how messages name a record. They never show its key or value."""
+    if record.offset is None:
+        return f"a record for {record.topic}"
+    return f"the record at offset {record.offset} of {record.topic}-{record.partition or 0}"
+
+
+def origin_of(bad: Bad) -> str:
+    """Return how messages name a bad record, with its place in the source."""
+    unit = "" if bad.unit in (None, "") else f" from {bad.unit!s:.200}"
+    position = "" if bad.position is None else f" after position {bad.position!s:.200}"
+    return name_of(bad.record) + unit + position
+
+
+def not_tolerated(bad: Bad) -> ConfigError:
+    """Return the error that stops a connector with ``errors.tolerance = none``."""
+    return ConfigError(
+        hide(f"{origin_of(bad)} cannot be written, and errors.tolerance is none: {str(bad).removesuffix('.')}."),
+        hint='Remove the cause, or set errors.tolerance = "all" to make a dead letter of it. Then start it again.',
+    )
