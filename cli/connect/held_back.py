@@ -1,6 +1,7 @@
 """Says how much another system keeps for a source, such as the log behind a replication slot."""
 
 import asyncio
+from functools import partial
 from typing import Any
 
 from ottla.connect.configuration import find_connector, installed_connectors
