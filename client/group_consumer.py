@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from operator import itemgetter
 from types import TracebackType
 from typing import Any, Generic, Self
@@ -31,6 +31,10 @@ PLACE = itemgetter(0, 1)
 """Returns a record's topic and partition."""
 HURRIED_COMMIT_S = 2.0
 """How long a cancelled consumer tries to commit."""
+
+
+def _bytes_of(columns: RecordColumns[Any, Any]) -> int:
+    return sum(map(len, filter(None, columns.values))) + sum(map(len, filter(None, columns.keys)))
 
 
 class GroupConsumer(GroupPlaces, Generic[K, V]):
@@ -273,14 +277,17 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
         return found
 
     def column_batches(
-        self, max_records: int = 5_000, max_wait: float = 0.2
+        self, max_records: int = 5_000, max_wait: float = 0.2, *, max_bytes: int | None = None
     ) -> AsyncIterator[list[RecordColumns[K, V]]]:
-        """Iterate over lists of 1 to ``max_records`` records, as ``batches`` does, but as columns of each partition."""
+        """Iterate over lists of 1 to ``max_records`` records, as ``batches`` does, but as columns of each partition.
+
+        Without codecs, a list also ends once its keys and values have ``max_bytes``. Its last fetch may exceed that.
+        """
         check_batches(max_records, max_wait)
-        return self._alone.looped(lambda loop: self._column_batches(loop, max_records, max_wait))
+        return self._alone.looped(lambda loop: self._column_batches(loop, max_records, max_wait, max_bytes))
 
     async def _column_batches(
-        self, loop: Loop, max_records: int, max_wait: float
+        self, loop: Loop, max_records: int, max_wait: float, max_bytes: int | None
     ) -> AsyncGenerator[list[RecordColumns[K, V]], None]:
         await self._ready()
         self._alone.enter(loop)
@@ -289,13 +296,15 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
                 records = await self._next_batch(max_records, max_wait)
                 found = RecordColumns.by_partition(records)
             else:
-                found = await self._next_column_batch(max_records, max_wait)
+                found = await self._next_column_batch(max_records, max_wait, max_bytes)
                 records = [next(columns.records()) for columns in found]  # the first one stands for its partition
             self._hand.lease(Lease(records))
             if found:
                 yield found
 
-    async def _next_column_batch(self, max_records: int, max_wait: float) -> list[RecordColumns[K, V]]:
+    async def _next_column_batch(
+        self, max_records: int, max_wait: float, max_bytes: int | None = None
+    ) -> list[RecordColumns[K, V]]:
         await self._ready()
         with self._alone:
             while (first := self._reader.take_columns(max_records)) is None:
@@ -304,8 +313,11 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
             lease.add(first)
             self._hand.lease(lease)
             try:
-                async for more in self._reader.more_columns(max_records - len(first.offsets), max_wait):
-                    lease.add(more)
+                size = 0 if max_bytes is None else _bytes_of(first)
+                async with aclosing(self._reader.more_columns(max_records - len(first.offsets), max_wait)) as rest:
+                    while (max_bytes is None or size < max_bytes) and (more := await anext(rest, None)) is not None:
+                        lease.add(more)
+                        size += 0 if max_bytes is None else _bytes_of(more)
                 if self._closed:  # by another task; other members own the partitions now
                     raise consumer_closed()
             except BaseException:

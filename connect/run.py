@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 
 from ottla.client import Client, ConfigError, Fenced, connect
@@ -12,54 +13,97 @@ from .connector import Sink, Source
 from .tasks.dead_letters import bury, bury_in_transaction
 from .tasks.group_inputs import group_inputs
 from .tasks.ledger import ClusterLedger
+from .tasks.progress import Progress
 from .tasks.schemas import SchemaForm
 from .tasks.sink_task import SinkTask
 from .tasks.source_task import SourceTask
-from .tasks.supervisor import Supervisor
+from .tasks.supervisor import State, Supervisor
 from .tasks.transforms import chain
 
 log = logging.getLogger("ottla.connect")
 
 
-async def run(connectors: Sequence[Configured], servers: str) -> None:
-    """Run connectors until cancelled. One that cannot work stops alone. Raises ConfigError if none is left."""
-    async with connect(servers) as client:
-        supervisors = [
-            Supervisor(each.name, partial(_work, client, each, ClusterLedger(client, each.name))) for each in connectors
-        ]
-        ended = await asyncio.gather(*(_watched(supervisor) for supervisor in supervisors))
+async def run(connectors: Sequence[Configured], servers: str, metrics: str | None = None) -> None:
+    """Run connectors until cancelled. One that cannot work stops alone. Raises ConfigError if none is left.
+
+    ``metrics`` is the address, HOST:PORT, at which /metrics is served.
+    """
+    async with connect(servers) as client, AsyncExitStack() as stack:
+        runs = [_Run(client, each) for each in connectors]
+        if metrics is not None:
+            from .metrics import TaskSample, serve_metrics  # the processes of workers' tasks need no web server
+
+            def sample() -> dict[tuple[str, int], TaskSample]:
+                return {(each.name, 0): TaskSample(*each.sample()) for each in runs}
+
+            await stack.enter_async_context(serve_metrics(metrics, sample))
+        ended = await asyncio.gather(*(each.run() for each in runs))
         failures = [error for error in ended if error is not None]
         if failures:
             raise failures[0]
 
 
-async def _watched(supervisor: Supervisor) -> ConfigError | None:
-    log.info("%s runs.", supervisor.name)
-    try:
-        await supervisor.run()
-    except ConfigError as error:
-        log.error("%s has stopped: %s", supervisor.name, error)
-        return error
-    return None
+class _Run:
+    """One connector with all its attempts."""
+
+    def __init__(self, client: Client, connector: Configured) -> None:
+        self.name = connector.name
+        self._client = client
+        self._connector = connector
+        self._ledger = ClusterLedger(client, self.name)
+        self._supervisor = Supervisor(self.name, self._work)
+        self._progress = Progress(self.name)
+        self._task: SourceTask | SinkTask | None = None
+        self._records = 0  # of earlier attempts
+
+    async def run(self) -> ConfigError | None:
+        log.info("%s runs.", self.name)
+        try:
+            await self._supervisor.run()
+        except ConfigError as error:
+            log.error("%s has stopped: %s", self.name, error)
+            return error
+        return None
+
+    async def _work(self) -> None:
+        """Run the connector until it fails."""
+        task = self._task = make_task(self._client, self._connector, self._ledger, self._progress)
+        try:
+            await task.run()
+        except Fenced as error:  # and so would be all further attempts of this process
+            raise ConfigError(
+                "another process runs this source now, or its offsets were reset.", hint="Start this process again."
+            ) from error
+        finally:
+            self._task = None
+            self._records += task.records
+            self._progress.stop_waiting()
+
+    def sample(self) -> tuple[int, int, int, bool, float, bool]:
+        """Return the fields of a TaskSample."""
+        task, progress, supervisor = self._task, self._progress, self._supervisor
+        is_held = supervisor.state is State.RESTARTING and bool(supervisor.held_by)
+        return (
+            self._records + (0 if task is None else task.records),
+            progress.dead_letters,
+            supervisor.restarts,
+            task is not None,
+            progress.lag_s(task is not None and task.is_idle),
+            is_held or bool(progress.waiting),
+        )
 
 
-async def _work(client: Client, each: Configured, ledger: ClusterLedger) -> None:
-    """Run one connector until it fails."""
-    try:
-        await make_task(client, each, ledger).run()
-    except Fenced as error:  # and so would be all further attempts of this process
-        raise ConfigError(
-            "another process runs this source now, or its offsets were reset.", hint="Start this process again."
-        ) from error
-
-
-def make_task(client: Client, each: Configured, ledger: ClusterLedger) -> SourceTask | SinkTask:
+def make_task(
+    client: Client, each: Configured, ledger: ClusterLedger, progress: Progress | None = None
+) -> SourceTask | SinkTask:
     """Return a task that runs a connector once. Raises ConfigError."""
-    connector = each.make()
+    connector, transform = each.make(), chain(each.transforms)
     connector.attach(client)
+    progress = progress or Progress(each.name)
     if isinstance(connector, Source):
         form = SchemaForm(client).written if each.use_schema else None
-        return SourceTask(connector, ledger, partial(bury_in_transaction, each.name), chain(each.transforms), form=form)
+        bury_it = partial(bury_in_transaction, each.name)
+        return SourceTask(connector, ledger, bury_it, transform, form=form, progress=progress)
     assert isinstance(connector, Sink)
-    join = partial(group_inputs, client, each.name, each.topics)
-    return SinkTask(connector, join, partial(bury, client, each.name), chain(each.transforms))
+    join = partial(group_inputs, client, each.name, each.topics, offsets=ledger.offsets, progress=progress)
+    return SinkTask(connector, join, partial(bury, client, each.name), transform, progress)

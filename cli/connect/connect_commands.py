@@ -50,10 +50,16 @@ def connect_app() -> typer.Typer:
 File = Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")]
 
 
-def _run(file: File, servers: Servers = DEFAULT_SERVERS) -> None:
+def _run(
+    file: File,
+    servers: Servers = DEFAULT_SERVERS,
+    metrics: Annotated[
+        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve /metrics there, without a login")
+    ] = None,
+) -> None:
     from .run import run
 
-    run(file, servers)
+    run(file, servers, metrics)
 
 
 def _cutover(

@@ -80,6 +80,7 @@ def _print(each: Shown, lag: int | None, output: Output) -> None:
             "state": str(task.state),
             "worker": task.worker_id,
             "error": task.summary,
+            "waiting": task.waiting,
         }
         for number, task in each.tasks.items()
     ]
@@ -93,3 +94,6 @@ def _print(each: Shown, lag: int | None, output: Output) -> None:
     print(visible(f"{each.name}  {use_of(each.properties)}  {each.state}{behind}{topics}"))
     if tasks:
         show_table(tasks, ("task", "state", "worker", "error"))
+    for number, task in each.tasks.items():
+        if task.waiting:
+            print(visible(f"Task {number} is waiting for {task.waiting.removesuffix('.')}."))

@@ -1,13 +1,14 @@
 """`ottla connect dead`: records that a connector could not write."""
 
-from ottla.connect.letters import DeadLetter, retry_letters, waiting_letters
+from ottla.connect.letters import SUPERSEDED, DeadLetter, retry, waiting_letters
 
 from ..incomplete import incomplete
 from ..options import confirm
-from ..output import Output, counted, show_rows, talk
+from ..output import Output, counted, show_rows, talk, visible
 from ..sdk import with_client
 
 VALUE_MAX = 60
+KEYS_MAX = 5
 
 
 def show_dead(name: str, servers: str, output: Output) -> None:
@@ -34,8 +35,12 @@ def retry_dead(name: str, servers: str, *, yes: bool) -> None:
         return
     topics = ", ".join(sorted({each.topic for each in letters}))
     confirm(f"Write {counted(len(letters), 'record')} into {topics} again, for all readers?", yes)
-    done = with_client(servers, lambda client: retry_letters(client, name, letters))
-    talk(f"Wrote {counted(done, 'record')}.")
-    if cut := len(letters) - done:
-        message = f"{cut} of them had been cut for their size, and are left out."
-        raise incomplete(message, "Send them again from their origin.")
+    written, skipped = with_client(servers, lambda client: retry(client, name, letters))
+    talk(f"Wrote {counted(written, 'record')}.")
+    for reason in dict.fromkeys(reason for _, reason in skipped):
+        keys = [(_text(each.record.key) or "-")[:VALUE_MAX] for each, why in skipped if why == reason]
+        shown = ", ".join(keys[:KEYS_MAX]) + (", ..." if len(keys) > KEYS_MAX else "")
+        talk(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
+    if lost := sum(reason not in SUPERSEDED for _, reason in skipped):
+        hint = f"Send them again from their origin. The topic {letters[0].record.topic} still has the letters."
+        raise incomplete(f"{lost} of them are left out, and may still be missing.", hint)

@@ -11,12 +11,12 @@ from ..output import talk, visible
 from ..sdk import advised, run_async
 
 
-def run(file: str, servers: str) -> None:
+def run(file: str, servers: str, metrics: str | None = None) -> None:
     """Run the connectors of a file until a signal."""
     connectors = read_file(Path(file))
     log_to_stderr()
     with advised(servers):
-        run_async(run_connectors(connectors, servers))
+        run_async(run_connectors(connectors, servers, metrics))
 
 
 def show_first(file: str, servers: str, count: int) -> None:

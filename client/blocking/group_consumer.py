@@ -151,12 +151,14 @@ class GroupConsumer(Mirrored, Generic[K, V]):
             return self._slices(self._inner.columns(max_records), 1)
         return map(RecordColumns.of, self._decoded_batches(self._decode, max_records, None))
 
-    def column_batches(self, max_records: int = 5_000, max_wait: float = 0.2) -> Iterator[list[RecordColumns[K, V]]]:
+    def column_batches(
+        self, max_records: int = 5_000, max_wait: float = 0.2, *, max_bytes: int | None = None
+    ) -> Iterator[list[RecordColumns[K, V]]]:
         """Iterate over lists of columns, as the asyncio version does."""
         self._worker.refuse_inside("wait for records")
         self._lease = None
         if self._decode is None:
-            return self._slices(self._inner.column_batches(max_records, max_wait), 1)
+            return self._slices(self._inner.column_batches(max_records, max_wait, max_bytes=max_bytes), 1)
         return map(RecordColumns.by_partition, self._decoded_batches(self._decode, max_records, max_wait))
 
     def _decoded_batches(

@@ -51,6 +51,7 @@ class Place(NamedTuple):
     offset: int
     leader_epoch: LeaderEpoch | None = None
     topic_id: TopicId | None = None
+    metadata: str = ""
 
 
 class Identity(NamedTuple):
@@ -140,7 +141,9 @@ class Commits:
             generation_id_or_member_epoch=who.epoch,
             member_id=who.member_id,
             partitions=tuple(
-                CommitPartition(key.topic, key.partition, place.offset, place.leader_epoch, "", place.topic_id)
+                CommitPartition(
+                    key.topic, key.partition, place.offset, place.leader_epoch, place.metadata, place.topic_id
+                )
                 for key, place in places.items()
             ),
             group_instance_id=who.instance_id,

@@ -14,6 +14,7 @@ from ..consume.offset_lookups import look_up
 from ..consume.options import ConsumerOptions, NotAssigned, Partition
 from ..consume.unfinished_records import InHand
 from ..errors import ConfigError
+from .commits import Place
 from .partitions import GroupPartitions
 
 
@@ -135,6 +136,44 @@ class GroupPlaces(ABC):
 def topic_id_of(consumer: GroupPlaces, topic: str, partition: int) -> str:
     """Return the id of the topic from which a group consumer reads an assigned partition. Raises NotAssigned."""
     return consumer._partition(topic, partition).target.topic_id
+
+
+async def fetch_commits(
+    consumer: GroupPlaces, keys: Iterable[tuple[str, int]]
+) -> dict[tuple[str, int], tuple[int, str]]:
+    """Return the committed offset and metadata of assigned partitions, unless they name another topic id."""
+    found = await consumer._parts.commits.fetch(map(pair, keys))
+    return {
+        key: (commit.offset, commit.metadata)
+        for key, commit in found.items()
+        if commit.offset is not None and commit.topic_id in (None, topic_id_of(consumer, *key))
+    }
+
+
+async def commit_with_metadata(consumer: GroupPlaces, commits: Mapping[tuple[str, int], tuple[int, str]]) -> None:
+    """Commit an offset and its metadata for assigned partitions. Raises what ``GroupConsumer.commit`` raises."""
+    places = {}
+    for key, (offset, metadata) in commits.items():
+        found = consumer._partition(*key)
+        places[found.key] = Place(offset, found.trail.before(offset), found.target.topic_id, metadata)
+    await consumer._parts.commits.commit(places, timeout_s=consumer._options.request_timeout_s)
+
+
+def finished_offsets(consumer: GroupPlaces, keys: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
+    """Return the offsets that an automatic commit would store for these partitions."""
+    return {key: place.offset for key, place in consumer._parts.finished(map(pair, keys)).items()}
+
+
+def has_backlog(consumer: GroupPlaces) -> bool:
+    """Return whether the partitions of a group consumer have records that it has not returned, or that is unknown."""
+    return any(
+        found.failures or found.lag(consumer._position(found)) != 0 for found in consumer._fetcher.partitions.values()
+    )
+
+
+def has_unfinished(consumer: GroupPlaces) -> bool:
+    """Return whether a group consumer has returned records that are not finished, or collects some for a batch."""
+    return any(consumer._hand.first_of(key) is not None for key in consumer._fetcher.partitions)
 
 
 def is_at_end(consumer: GroupPlaces, topic: str, partition: int) -> bool:

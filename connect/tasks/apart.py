@@ -120,7 +120,7 @@ class _Bisection:
                 until_s = now_s() + FAILING_S
         if self._done == len(self._batch):
             return Outcome(self._done, self._bad, None)
-        if self._suspects and self._error is not None:
+        if self._suspects and self._error is not None and not is_away(self._error):
             self._error.add_note(f"The sink is held at {name_of(self._suspects[0].record)}.")
         return Outcome(self._done, self._bad, self._error)
 

@@ -2,26 +2,22 @@
 
 from typing import Any
 
-from ottla.client import Client, Producer, RecordTooLarge
+from ottla.client import Client, ConfigError, Producer, RecordTooLarge
 
 from ..model import Bad, Headers, Record
 from ..secrets import hide
 from .encoding import encoded
-from .ledger import SourceOutputs
+from .ledger import SourceOutputs, admit_large_letters, dead_letters_of as dead_letters_of
+from .progress import origin_of
 
 PREFIX = "__connect.errors."
 """How the headers begin that say what has happened."""
 SIZE = f"{PREFIX}value.bytes"
-"""The header of letters that lack a part of their value: the size of the whole one."""
-VALUE_BYTES_MAX = 500_000
-"""Longer values are cut, since a record may be a dead letter because of its size."""
+"""The header of letters whose value an earlier version has cut: the size of the whole one."""
+OWN_TIME = f"{PREFIX}source.timestamp"
+"""The header of letters whose source has set the timestamp, which then says nothing about the order of records."""
 TEXT_MAX = 2_000
 """Longer reasons are cut."""
-
-
-def dead_letters_of(name: str) -> str:
-    """Return the topic of a connector's dead letters."""
-    return f"dlq.connect-{name}"
 
 
 def letter(name: str, bad: Bad) -> Record:
@@ -38,17 +34,17 @@ def letter(name: str, bad: Bad) -> Record:
         "source.position": _text(bad.position),
     }
     extra: Headers = tuple((PREFIX + key, str(value).encode()) for key, value in about.items() if value is not None)
-    if value is not None and len(value) > VALUE_BYTES_MAX:
-        extra += ((SIZE, b"%d" % len(value)),)
-        value = value[:VALUE_BYTES_MAX]
+    if record.offset is None and record.timestamp_ms is not None:
+        extra += ((OWN_TIME, b"%d" % record.timestamp_ms),)
     return Record(dead_letters_of(name), value, _bytes(record.key), (*record.headers, *extra), record.timestamp_ms)
 
 
-def reference(name: str, bad: Bad) -> Record:
-    """Return a dead letter that only says where its record is, and how large."""
-    made, size = letter(name, bad), len(_bytes(bad.record.value) or b"")
-    headers = tuple(each for each in made.headers if each[0].startswith(PREFIX) and each[0] != SIZE)
-    return Record(made.topic, b"", None, (*headers, (SIZE, b"%d" % size)), made.timestamp_ms)
+def _too_large(name: str, bad: Bad) -> ConfigError:
+    size, topic = len(_bytes(bad.record.value) or b""), dead_letters_of(name)
+    return ConfigError(
+        hide(f"{origin_of(bad)} cannot be written ({bad}), and its {size} bytes are too many for {topic}."),
+        hint=f"Raise max.message.bytes of {bad.record.topic} or {topic}, or drop the record with a transform.",
+    )
 
 
 def _text(given: Any) -> str | None:
@@ -63,21 +59,25 @@ def _bytes(given: Any) -> bytes | None:
 
 
 def bury_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
-    """Write a dead letter together with the records around it."""
+    """Write a dead letter together with the records around it. Raises ConfigError if it is too large."""
     try:
         outputs.send(letter(name, bad))
-    except Bad:  # it is too large for the topic of dead letters, too
-        outputs.send(reference(name, bad))
+    except Bad as error:
+        raise _too_large(name, bad) from error
 
 
 async def bury(client: Client, name: str, bad: list[Bad]) -> None:
-    """Write dead letters, and wait until they are stored."""
+    """Write dead letters, and wait until they are stored. Raises ConfigError if one is too large."""
     async with client.producer() as producer:
         for each in bad:
             try:
                 await _send(producer, letter(name, each))
             except RecordTooLarge:
-                await _send(producer, reference(name, each))
+                await admit_large_letters(client, dead_letters_of(name))
+                try:
+                    await _send(producer, letter(name, each))
+                except RecordTooLarge as error:
+                    raise _too_large(name, each) from error
 
 
 async def _send(producer: Producer[bytes, bytes], made: Record) -> None:

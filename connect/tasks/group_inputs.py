@@ -1,24 +1,35 @@
 """The records of a sink, read as a member of its consumer group."""
 
+import asyncio
+import logging
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import accumulate
 
-from ottla.client import Client, GroupConsumer
-from ottla.client.group.positions import topic_id_of
+from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client.cluster.callbacks import CallbackFailed
+from ottla.client.group.positions import has_backlog, has_unfinished
 from ottla.client.schemas.readable import Readable
 from ottla.client.serializers import ClusterCodec
 
 from ..connector import Sink
-from ..model import Batch, Columns
-from .calls import call
-from .sink_task import SinkInputs
+from ..model import Bad, Batch, Columns, Record
+from .dead_letters import bury
+from .ledger import OFFSETS
+from .progress import Progress
+from .sink_positions import SinkPositions, TopicIds
+from .sink_task import Place, SinkInputs, TopicsChanged
 
-Place = tuple[str, int]
+log = logging.getLogger("ottla.connect")
 
 SESSION_S = 6.0
 """If a sink dies, another process goes on with its partitions after this time."""
+LOOK_S = 1.0
+"""How often missing topics are looked for, and the positions of an idle sink are committed."""
+READ_BYTES = 16 << 20
+"""The bytes that a sink reads at once, unless its batches are larger."""
 
 
 class GroupInputs:
@@ -29,9 +40,13 @@ class GroupInputs:
     ) -> None:
         self._consumer = consumer
         self._readable = readable
-        self._batches = consumer.column_batches(sink.batch_records, sink.batch_s)
+        self._batches = self._column_batches(sink)
         self._bytes_max = sink.batch_bytes
         self._left: Sequence[Columns] = ()
+        self._is_fetching = False  # then all records that were returned are committed
+
+    def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
+        return self._consumer.column_batches(sink.batch_records, sink.batch_s)
 
     async def read(self) -> Batch:
         """See SinkInputs.read.
@@ -39,7 +54,12 @@ class GroupInputs:
         The consumer gives up a partition once the next list is requested. So nothing is read ahead during a write.
         """
         while not (found := self._still_owned(self._left)):
-            self._left = [await self._plain(columns) for columns in await anext(self._batches)]
+            self._left, self._is_fetching = (), True
+            try:
+                fetched = await anext(self._batches)
+            finally:
+                self._is_fetching = False
+            self._left = [await self._plain(columns) for columns in fetched]
         some, self._left = _cut(found, self._bytes_max)
         return Batch.of(some)
 
@@ -63,26 +83,140 @@ class GroupInputs:
         await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
 
 
+class CheckedInputs(GroupInputs):
+    """Inputs whose positions are checked against their topics. See TrackedInputs."""
+
+    def __init__(
+        self, client: Client, name: str, topics: Sequence[str], sink: Sink, positions: SinkPositions, progress: Progress
+    ) -> None:
+        self.consumer = client.consumer(
+            list(topics),
+            group=f"connect-{name}",
+            protocol="classic",  # sessions of the other one last 45 s
+            session_timeout_s=SESSION_S,
+            start="earliest",
+            auto_commit=False,
+            on_assigned=self._begin,
+        )
+        super().__init__(self.consumer, sink, Readable().bound(client.cluster, "value"))
+        self._client = client
+        self._positions = positions
+        self._progress = progress
+        self._begun: set[Place] = set()
+        self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
+        self._has_new_topic = False
+
+    def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
+        bytes_max = max(READ_BYTES, sink.batch_bytes)
+        return self._consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
+
+    async def _begin(self, places: Collection[Place]) -> None:
+        self._begun.difference_update(places)
+        self._left = [columns for columns in self._left if (columns.topic, columns.partition) not in places]
+        with self._progress.calling("the positions of the sink"):
+            await self._positions.begin(self._consumer, places)
+        self._begun.update(places)
+
+    async def read(self) -> Batch:
+        """See SinkInputs.read."""
+        try:
+            batch = await super().read()
+        except CallbackFailed as error:
+            if isinstance(error.__cause__, Exception):
+                raise error.__cause__ from error.__cause__.__cause__
+            raise
+        except OttlaError as error:
+            if self._has_new_topic:
+                raise TopicsChanged from error
+            if isinstance(error, TopicNotFound) or error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
+                log.warning("%s checks its positions again: %s", self._progress.name, error.args[0])
+                await asyncio.sleep(LOOK_S)
+                raise TopicsChanged from error
+            raise
+        firsts = {(columns.topic, columns.partition): columns.offsets[0] for columns in reversed(batch.columns)}
+        await self._positions.claim(self._consumer, firsts)
+        return batch
+
+    async def commit(self, ends: Mapping[Place, int]) -> None:
+        """See SinkInputs.commit."""
+        await self._positions.commit(self._consumer, ends)
+
+    def is_behind(self) -> bool:
+        """See TrackedInputs.is_behind."""
+        consumer = self._consumer
+        if not consumer.assignment:
+            return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
+        return bool(self._left) or has_backlog(consumer) or (self._is_fetching and has_unfinished(consumer))
+
+    def wrote(self, ends: Mapping[Place, int]) -> None:
+        """See TrackedInputs.wrote."""
+        self._positions.wrote(ends)
+
+    async def suspect(self, records: Sequence[Record]) -> None:
+        """See TrackedInputs.suspect."""
+        await self._positions.suspect(self._consumer, records)
+
+    async def watch(self, missing: Sequence[str]) -> None:
+        """Commit the positions of an idle sink. Close the consumer between two batches if a missing topic appears."""
+        while not (self._has_new_topic and self._is_fetching):
+            await asyncio.sleep(LOOK_S / 100 if self._has_new_topic else LOOK_S)
+            with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
+                if self._is_fetching:
+                    await self._positions.advance(self._consumer, self._begun & self._consumer.assignment)
+                if missing and not self._has_new_topic:
+                    self._has_new_topic = bool(await _existing(self._client, missing))
+        await self._consumer.close()
+
+
 @asynccontextmanager
-async def group_inputs(client: Client, name: str, topics: Sequence[str], sink: Sink) -> AsyncIterator[SinkInputs]:
-    """Join the sink's group, and begin where the sink says that its destination is, or at the group's commits."""
+async def group_inputs(
+    client: Client,
+    name: str,
+    topics: Sequence[str],
+    sink: Sink,
+    offsets: str = OFFSETS,
+    progress: Progress | None = None,
+) -> AsyncIterator[SinkInputs]:
+    """Join the sink's group for the topics that exist, or wait for the first."""
+    progress = progress or Progress(name)
+    while True:
+        present = await _existing(client, topics)
+        missing = [topic for topic in topics if topic not in present]
+        progress.wait_for("topics", f"the topic {', '.join(missing)} to be created" if missing else "")
+        if present:
+            break
+        await asyncio.sleep(LOOK_S / 4)
+    ids = TopicIds(client, name, sink, offsets)
+    with progress.calling(f"open transactions in {offsets} to end"):
+        await ids.load()
+    positions = SinkPositions(client, name, sink, ids, partial(_bury, client, name, progress))
+    inputs = CheckedInputs(client, name, present, sink, positions, progress)
+    async with inputs.consumer:
+        watching = asyncio.create_task(inputs.watch(missing))
+        try:
+            yield inputs
+        finally:
+            if not inputs.consumer.closed:  # otherwise it is leaving the group
+                watching.cancel()
+            await asyncio.wait([watching])
 
-    async def begin(places: Collection[Place]) -> None:
-        sink.topic_ids = {**sink.topic_ids, **{place[0]: topic_id_of(consumer, *place) for place in places}}
-        for (topic, partition), offset in (await call(sink.offsets, list(places))).items():
-            await consumer.seek(topic, partition, offset)
 
-    consumer = client.consumer(
-        list(topics),
-        group=f"connect-{name}",
-        protocol="classic",  # sessions of the other one last 45 s
-        session_timeout_s=SESSION_S,
-        start="earliest",
-        auto_commit=False,
-        on_assigned=begin,
-    )
-    async with consumer:
-        yield GroupInputs(consumer, sink, Readable().bound(client.cluster, "value"))
+async def _existing(client: Client, topics: Sequence[str]) -> list[str]:
+    """Return the topics that exist. Raises OttlaError, such as for an invalid name."""
+    await client.cluster.refresh(topics)
+    found = []
+    for topic in topics:
+        with suppress(TopicNotFound):
+            if client.cluster.known_topic(topic) is not None:
+                await client.cluster.topic(topic)
+                found.append(topic)
+    return found
+
+
+async def _bury(client: Client, name: str, progress: Progress, bad: list[Bad]) -> None:
+    await bury(client, name, bad)
+    for each in bad:
+        progress.dead_letter(each)
 
 
 def _cut(found: Sequence[Columns], bytes_max: int) -> tuple[list[Columns], list[Columns]]:

@@ -10,7 +10,16 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from ottla.client import BufferFull, Client, ConfigError, RecordTooLarge, TopicExists, TopicNotFound, Transaction
+from ottla.client import (
+    BufferFull,
+    Client,
+    ConfigError,
+    OttlaError,
+    RecordTooLarge,
+    TopicExists,
+    TopicNotFound,
+    Transaction,
+)
 
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, position_of, position_value, unit_key
@@ -22,6 +31,8 @@ RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
 """A stored record has about so many bytes more than its key and value."""
+LETTER_BYTES_MAX = 30 << 20
+"""The ``max.message.bytes`` of a topic of dead letters that needs it. A request has at most 32 MiB by default."""
 
 
 class SourceOutputs(Protocol):
@@ -179,6 +190,9 @@ class ClusterLedger:
         await create_compacted(self._client, self.offsets, OFFSETS_PARTITIONS)
         async with self._client.transaction(self._id):
             pass  # ends what an earlier task has left open, and refuses its further writes
+        if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
+            letters = dead_letters_of(self._name)
+            self.limits[letters] = await admit_large_letters(self._client, letters)
         found = await read_positions(self._client, self._name, self.offsets)
         return {unit_key("", unit): position for unit, position in found}
 
@@ -187,6 +201,28 @@ class ClusterLedger:
         """See SourceLedger.begin."""
         async with self._client.transaction(self._id, timeout_s=TRANSACTION_S) as transaction:
             yield _Outputs(self._name, transaction, self)
+
+
+def dead_letters_of(name: str) -> str:
+    """Return the topic of a connector's dead letters."""
+    return f"dlq.connect-{name}"
+
+
+async def admit_large_letters(client: Client, topic: str) -> int:
+    """Raise ``max.message.bytes`` of a topic of dead letters, unless it is set on the topic. Returns the limit."""
+    setting = "max.message.bytes"
+    await client.cluster.topic(topic, auto_create=True)
+    limit = int({entry.name: entry.value for entry in await client.admin.topic_config(topic)}[setting] or 0)
+    if limit < LETTER_BYTES_MAX and setting not in (await client.admin.describe_topic(topic)).configs:
+        try:
+            await client.admin.alter_topic_config(topic, {setting: LETTER_BYTES_MAX})
+        except OttlaError as error:
+            if error.retriable:
+                raise
+            return limit
+        limit = LETTER_BYTES_MAX
+    await client.cluster.refresh((topic,))
+    return limit
 
 
 async def create_compacted(client: Client, topic: str, partitions: int, *, validate_only: bool = False) -> None:

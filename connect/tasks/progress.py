@@ -28,14 +28,17 @@ class Progress:
         self.name = name
         self.now_s = now_s
         self._complete_s = now_s()  # everything that the origin had at this time is stored
+        self.was_complete = False
         self._reasons: dict[Hashable, str] = {}
         self._calls: dict[Hashable, tuple[str, float]] = {}  # in progress, and since when
         self._lines, self._lines_since_s = 0, now_s()
         self._unlogged = 0
+        self.dead_letters = 0
 
     def complete(self, as_of_s: float) -> None:
         """Note that everything which the origin had at that time is stored."""
-        self._complete_s = max(self._complete_s, as_of_s)
+        if as_of_s >= self._complete_s:
+            self._complete_s, self.was_complete = as_of_s, True
 
     def lag_s(self, is_idle: bool) -> float:
         """Return the time since the task had stored everything."""
@@ -50,6 +53,10 @@ class Progress:
             self._reasons[key] = hide(reason)[:REASON_MAX]
         else:
             self._reasons.pop(key, None)
+
+    def stop_waiting(self) -> None:
+        """Remove all reasons, since the task has ended."""
+        self._reasons.clear()
 
     def is_waiting(self, key: Hashable) -> bool:
         """Whether ``wait_for`` has set a reason for this part."""
@@ -72,7 +79,8 @@ class Progress:
         return "; ".join(dict.fromkeys((*self._reasons.values(), *slow)))[: 4 * REASON_MAX]
 
     def dead_letter(self, bad: Bad) -> None:
-        """Log a dead letter that is stored."""
+        """Count and log a dead letter that is stored."""
+        self.dead_letters += 1
         if self.now_s() - self._lines_since_s >= LINES_S:
             self.flush()
             self._lines, self._lines_since_s = 0, self.now_s()

@@ -70,7 +70,7 @@ class SinkTask:
         self._bury = bury
         self._transform = transform
         self.progress = progress or Progress(sink.connector_name)
-        self.records = self.dead_letters = 0
+        self.records = 0
         self.has_begun = False  # whether the destination has answered
         self._is_reading = self._is_ending = False
         self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
@@ -80,6 +80,11 @@ class SinkTask:
         self._ahead: dict[Place, int] = {}  # where the destination is, if that is further
         self._buried = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
+
+    @property
+    def dead_letters(self) -> int:
+        """The number of dead letters that it has stored."""
+        return self.progress.dead_letters
 
     @property
     def is_idle(self) -> bool:
@@ -213,7 +218,6 @@ class SinkTask:
         if new := list(bad[self._buried :]):
             await self._bury(new)
             self._buried = len(bad)
-            self.dead_letters += len(new)
             for each in new:
                 self.progress.dead_letter(each)
 

@@ -45,6 +45,7 @@ class SourceTask:
         again_s: float = AGAIN_S,
         quiet_commit_s: float = QUIET_COMMIT_S,
         form: Form | None = None,
+        progress: Progress | None = None,
     ) -> None:
         self._source = source
         self._ledger = ledger
@@ -69,13 +70,18 @@ class SourceTask:
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
-        self.progress = Progress(source.connector_name)
-        self.records = self.dead_letters = 0
+        self.progress = progress or Progress(source.connector_name)
+        self.records = 0
 
     @property
     def has_begun(self) -> bool:
         """Whether the source has answered."""
         return self._has_looked
+
+    @property
+    def dead_letters(self) -> int:
+        """The number of dead letters that it has stored."""
+        return self.progress.dead_letters
 
     @property
     def is_idle(self) -> bool:
@@ -225,7 +231,6 @@ class SourceTask:
                 outputs.store(unit, position)
             await outputs.room()
         self.records += self._sent
-        self.dead_letters += len(self._letters)
         for bad in self._letters:
             self.progress.dead_letter(bad)
         for key, (unit, position) in reached.items():

@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from ottla.client import ConfigError
 
+from ..model import DestinationError
 from ..secrets import hide
 
 log = logging.getLogger("ottla.connect")
@@ -16,7 +17,10 @@ log = logging.getLogger("ottla.connect")
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 60.0
 GOOD_S = 60.0
 """After so much time without a failure, the next pause is short again."""
+HELD_PAUSE_MAX_S = 5.0
+"""The longest pause after a DestinationError. The destination answers, and somebody may be repairing it."""
 REPORT_EVERY_S = 60.0
+"""The same failure is logged again after this time. One that differs is logged at once."""
 
 
 class State(StrEnum):
@@ -42,11 +46,13 @@ class Supervisor:
         self.state = State.RUNNING
         self.trace: str | None = None
         self.restarts = 0
+        self.held_by = ""  # the message of the last failure, if it is a DestinationError
 
     async def run(self) -> None:
         """Work until cancelled, or until the configuration turns out to be wrong. Raises ConfigError then."""
         loop = asyncio.get_running_loop()
         pause_s, reported_s = PAUSE_MIN_S, float("-inf")
+        reported = ""
         while True:
             began_s = loop.time()
             self.state = State.RUNNING
@@ -63,13 +69,25 @@ class Supervisor:
                 self.trace = hide("".join(traceback.format_exception(error)))
                 if loop.time() - began_s > GOOD_S:
                     pause_s = PAUSE_MIN_S
-                if loop.time() - reported_s >= REPORT_EVERY_S:
-                    reported_s = loop.time()
-                    log.warning("%s failed, and tries again: %s: %s", self.name, type(error).__name__, hide(str(error)))
+                message = hide(f"{type(error).__name__}: {error}")
+                self.held_by = hide(str(error)) if isinstance(error, DestinationError) else ""
+                if self.held_by:
+                    pause_s = min(pause_s, HELD_PAUSE_MAX_S)
+                if message != reported or loop.time() - reported_s >= REPORT_EVERY_S:
+                    reported, reported_s = message, loop.time()
+                    if self.held_by:
+                        log.warning("%s is held, and waiting for the destination: %s", self.name, self.held_by)
+                    else:
+                        log.warning("%s failed, and tries again: %s", self.name, message + notes_of(error))
             self.state = State.RESTARTING
             self.restarts += 1
             await asyncio.sleep(pause_s * random.uniform(0.8, 1.0))
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
+
+
+def notes_of(error: BaseException) -> str:
+    """Return the notes of an error, such as the record at which a sink is held, to append to its message."""
+    return "".join(f" ({note})" for note in dict.fromkeys(getattr(error, "__notes__", ())))
 
 
 def is_invalid_topic(error: BaseException | None) -> bool:

@@ -13,12 +13,13 @@ _GROUP_MARGIN = re.compile(r"^ +\| ?")
 
 
 class Status(NamedTuple):
-    """The state of a connector or a task. ``trace`` says why it has failed."""
+    """The state of a connector or a task. ``trace`` says why it has failed, ``waiting`` what it waits for."""
 
     state: State
     worker_id: str
     version: str | None = None
     trace: str | None = None
+    waiting: str = ""
 
     @property
     def summary(self) -> str:
@@ -71,7 +72,7 @@ class Statuses:
         """Return a status as it is now: if its worker has ended, nobody runs the task."""
         if status.worker_id in self.owners.values() or status.state in (State.PAUSED, State.STOPPED):
             return status
-        return status._replace(state=State.UNASSIGNED)
+        return status._replace(state=State.UNASSIGNED, waiting="")
 
 
 def _put(statuses: dict[Any, Status], key: Any, value: Any) -> None:
@@ -79,15 +80,16 @@ def _put(statuses: dict[Any, Status], key: Any, value: Any) -> None:
         statuses.pop(key, None)
     else:
         version, trace = value.get("version"), value.get("trace")
-        statuses[key] = Status(State(value["state"]), value["worker_id"], version, trace)
+        statuses[key] = Status(State(value["state"]), value["worker_id"], version, trace, value.get("waiting", ""))
 
 
 def status_record(key: str, status: Status | None) -> tuple[str, Any]:
     """Return the record for a status, or for its end."""
     if status is None:
         return key, None
-    state, worker_id, version, trace = status
-    return key, {"state": state, "trace": trace, "worker_id": worker_id, "generation": 0, "version": version}
+    state, worker_id, version, trace, waiting = status
+    value = {"state": state, "trace": trace, "worker_id": worker_id, "generation": 0, "version": version}
+    return key, {**value, "waiting": waiting} if waiting else value
 
 
 def topic_record(task: Task, topic: str, time_ms: int) -> tuple[str, Any]:

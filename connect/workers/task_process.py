@@ -16,6 +16,7 @@ import msgspec
 from ottla.client import ConfigError
 from ottla.client.sizes import bytes_of
 
+from ..model import DestinationError
 from ..tasks.supervisor import State, Supervisor
 from .other_python import OtherPython
 from .properties import MEMORY
@@ -65,6 +66,11 @@ class TaskProcess:
         """The time since it had done everything."""
         is_done = self.state is State.RUNNING and self.report.is_idle
         return 0.0 if is_done else time.monotonic() - self._behind_since_s
+
+    @property
+    def waiting(self) -> str:
+        """What it waits for, or an empty text."""
+        return self.report.waiting
 
     def memory_bytes(self) -> int:
         """Return the memory that belongs to its process alone, without what it shares with others."""
@@ -138,9 +144,14 @@ class TaskProcess:
         self._fail(failure or Failure(_ending(code), _ending(code), is_final=False))
 
     def _take(self, report: Report) -> None:
-        if self.report.is_idle:
+        if report.lag_s is not None:
+            self._behind_since_s = time.monotonic() - report.lag_s
+        elif self.report.is_idle:  # an earlier version, in another Python environment
             self._behind_since_s = time.monotonic()
-        is_new = self.state is not State.RUNNING or report.topics != self.report.topics
+        is_new = self.state is not State.RUNNING or (report.topics, report.waiting) != (
+            self.report.topics,
+            self.waiting,
+        )
         self.report, self.state, self.trace = report, State.RUNNING, None
         if is_new:
             self._changed()
@@ -150,9 +161,12 @@ class TaskProcess:
             self._behind_since_s = time.monotonic()
         self.records += self.report.records
         self.dead_letters += self.report.dead_letters
-        self.report = Report(topics=self.report.topics, limits=self.report.limits)
+        waiting = f"the destination: {failure.message}" if failure.is_held else ""
+        self.report = Report(topics=self.report.topics, limits=self.report.limits, waiting=waiting)
         self.state, self.trace = State.FAILED if failure.is_final else State.RESTARTING, failure.trace
         self._changed()
+        if failure.is_held:
+            raise DestinationError(failure.message)
         raise ConfigError(failure.message) if failure.is_final else TaskFailed(failure.message)
 
 

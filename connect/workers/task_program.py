@@ -20,6 +20,7 @@ from ottla.client import Client, ConfigError, connect
 
 from ..configuration import Configured
 from ..connector import Source
+from ..model import DestinationError
 from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
@@ -27,7 +28,7 @@ from ..tasks.dead_letters import dead_letters_of
 from ..tasks.ledger import ClusterLedger, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
-from ..tasks.supervisor import is_invalid_topic
+from ..tasks.supervisor import is_invalid_topic, notes_of
 from .properties import Properties, checked
 
 LOOK_S, REPORT_S = 0.05, 1.0
@@ -60,6 +61,7 @@ class Failure(msgspec.Struct):
     message: str
     trace: str
     is_final: bool
+    is_held: bool = False  # by a DestinationError
 
 
 class Report(msgspec.Struct):
@@ -71,6 +73,8 @@ class Report(msgspec.Struct):
     topics: list[str] = []
     limits: dict[str, int] = {}
     failure: Failure | None = None
+    lag_s: float | None = None  # since the task had stored everything; None if this process never had
+    waiting: str = ""
 
 
 def run_task(spec: TaskSpec, channel: socket.socket) -> None:
@@ -111,9 +115,10 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
         return
     except Exception as error:
         is_final = isinstance(error, ConfigError) or is_invalid_topic(error)
-        message = str(error) if is_final else f"{type(error).__name__}: {error}"
+        is_held = isinstance(error, DestinationError)
+        message = str(error) if is_final or is_held else f"{type(error).__name__}: {error}{notes_of(error)}"
         trace = message if is_final else "".join(traceback.format_exception(error))
-        failure = Failure(hide(message), hide(trace)[-TRACE_MAX:], is_final)
+        failure = Failure(hide(message), hide(trace)[-TRACE_MAX:], is_final, is_held)
         channel.sendall(msgspec.json.encode(Report(failure=failure)) + b"\n")
 
 
@@ -164,7 +169,9 @@ class _Reports:
         task, ledger = self._task, self._ledger
         topics = sorted({*self._topics, *ledger.topics} - self._internal)
         report = Report(task.records, task.dead_letters, task.is_idle, topics, dict(ledger.limits))
-        if task.has_begun and report != self._sent:
+        lag_s = task.progress.lag_s(report.is_idle)
+        report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, task.progress.waiting
+        if (task.has_begun or report.waiting) and report != self._sent:
             with suppress(BlockingIOError):
                 self._channel.send(msgspec.json.encode(report) + b"\n", socket.MSG_DONTWAIT)
                 self._sent = report

@@ -221,7 +221,7 @@ class Worker:
             return Status(State.PAUSED, me, VERSION)
         if process is None:
             return Status(State.UNASSIGNED, me, VERSION)
-        return Status(process.state, me, VERSION, process.trace)
+        return Status(process.state, me, VERSION, process.trace, process.waiting)
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:
         """Write into the topic of statuses."""

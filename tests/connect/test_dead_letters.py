@@ -1,12 +1,12 @@
-"""A record that is too large becomes a reference, and the stream continues."""
+"""A record that is too large even for the topic of dead letters stops its source."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
 import pytest
 
+from ottla.client import ConfigError
 from ottla.connect import Bad, Record, Source, testing
 from ottla.connect.tasks.dead_letters import bury_in_transaction
 from ottla.connect.tasks.encoding import encoded
@@ -39,17 +39,14 @@ class Mixed(Source):
 
 
 @limited
-async def test_a_record_that_is_too_large_becomes_a_reference_and_the_stream_goes_on(
+async def test_a_record_that_is_too_large_is_not_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(testing, "MemoryOutputs", Outputs)
     ledger = testing.MemoryLedger()
     task = SourceTask(Mixed(), ledger, partial(bury_in_transaction, "logs"), again_s=0, quiet_commit_s=0)
-    running = asyncio.create_task(task.run())
-    while len(ledger.records) < 3 and not running.done():
-        await asyncio.sleep(0)
-    running.cancel()
-    await asyncio.wait([running])
-    assert ledger.seen == [("t", None, b"one"), ("dlq.connect-logs", None, b""), ("t", None, b"two")]
-    said = {name.removeprefix("__connect.errors."): value for name, value in ledger.records[1].headers}
-    assert (said["source.unit"], said["source.position"], said["value.bytes"]) == (b"a.log", b'{"byte":3}', b"1000")
+    with pytest.raises(
+        ConfigError, match=r"from a.log after position .*3.*1000 bytes are too many for dlq.connect-logs"
+    ):
+        await task.run()
+    assert (ledger.seen, ledger.stored) == ([], {})

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 from urllib.parse import quote
 
 import msgspec
@@ -13,13 +13,14 @@ from ...model import Batch
 from ..rows import line_of
 
 STATE = ".ottla-connect.json"
-"""The file beside the others that says how far they are complete."""
+"""The file beside the others that says how far they are complete: their size, the offset, and the id of the topic."""
 
 
 class FileSink(Sink):
     """Appends the values of a topic's records to ``DIRECTORY/TOPIC-PARTITION.SUFFIX``, each on a line.
 
     Nothing is lost or repeated, even after ``kill -9``: a file that is longer than was noted is cut back at the start.
+    The records of a topic that was created again are appended to the same files.
     """
 
     directory: str
@@ -27,12 +28,14 @@ class FileSink(Sink):
     suffix: str = "jsonl"
     """The end of the names, behind a dot."""
 
+    checks_topic_ids = True
+
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
         self._directory = Path(self.directory)
         self._directory.mkdir(parents=True, exist_ok=True)
         state = self._directory / STATE
-        self._complete: dict[str, list[int]] = msgspec.json.decode(state.read_bytes()) if state.exists() else {}
+        self._complete: dict[str, list[Any]] = msgspec.json.decode(state.read_bytes()) if state.exists() else {}
         for name, place in self._complete.items():
             path = self._directory / name
             if not path.exists():  # somebody has taken it away, and a new one begins
@@ -52,7 +55,11 @@ class FileSink(Sink):
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
         """See Sink.offsets."""
         names = {place: self._name(*place) for place in partitions}
-        return {place: self._complete[name][1] for place, name in names.items() if name in self._complete}
+        found = {}
+        for place, name in names.items():
+            if name in self._complete and self._complete[name][2:] in ([], [self.topic_ids.get(place[0])]):
+                found[place] = self._complete[name][1]
+        return found
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
         """See Sink.write."""
@@ -69,7 +76,7 @@ class FileSink(Sink):
             os.fsync(file.fileno())
         for (topic, partition), end in batch.ends.items():
             name = self._name(topic, partition)
-            self._complete[name] = [self._files[name].tell(), end]
+            self._complete[name] = [self._files[name].tell(), end, self.topic_ids.get(topic)]
         self._note()
 
     def _note(self) -> None:

@@ -12,7 +12,7 @@ from aiohttp import web
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import Record
+from ...model import CaughtUp, Record
 from ...secrets import Secret
 from .fields import text_at
 
@@ -104,11 +104,13 @@ class HttpSource(Source):
             raise web.HTTPServiceUnavailable(text="The record was not stored. Send it again.\n") from None
         return web.Response(status=204)
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record]:
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | CaughtUp]:
         """See Source.read."""
         self._is_reading = True
         number = position or 0
         while True:
+            if self._waiting.empty():
+                yield CaughtUp()
             request = await self._waiting.get()
             number += 1
             request.record.position = number

@@ -9,7 +9,7 @@ from urllib.parse import quote
 from aiohttp import ClientSession, ClientTimeout
 
 from ...connector import Sink
-from ...model import Bad, Batch, Record
+from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
 from .session import check_url, failed, session
 
@@ -34,6 +34,8 @@ class HttpSink(Sink):
     """The header ``Authorization``, such as ``Bearer ${env:TOKEN}``."""
     concurrency: int = 20
     """So many requests may be open at once."""
+
+    identifies_by_offset = True  # in Idempotency-Key
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -80,6 +82,8 @@ class HttpSink(Sink):
             error = await failed(answer)
             if 400 <= answer.status < 500 and answer.status not in LATER:
                 raise Bad(record, str(error)) from error
+            if answer.status in (401, 403) or (answer.status == 404 and "{key}" not in self.url):
+                raise DestinationError(str(error)) from error
             raise error
 
     def describe(self, batch: Batch) -> Iterable[str]:

@@ -13,7 +13,7 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import Record
+from ...model import CaughtUp, Record
 from ...secrets import Secret
 
 PORTS = {"mqtt": 1883, "mqtts": 8883}
@@ -42,7 +42,8 @@ class MqttSource(Source):
         if address.scheme not in PORTS or not address.hostname:
             raise ConfigError("url is not the address of an MQTT broker.", hint="It has the form mqtt://HOST:1883.")
         self._loop = asyncio.get_running_loop()
-        self._waiting: asyncio.Queue[MQTTMessage | Exception] = asyncio.Queue()
+        self._waiting: asyncio.Queue[MQTTMessage | Exception | None] = asyncio.Queue()  # None: connected
+        self._is_connected = False
         self._unconfirmed: deque[tuple[int, MQTTMessage]] = deque()
 
     async def _connect(self, client: str) -> None:
@@ -80,27 +81,33 @@ class MqttSource(Source):
             self._came(kind(f"the MQTT broker refuses the connection: {reason}."))
         else:
             client.subscribe([(name, 1) for name in self.filters])
+            self._came(None)
 
-    def _came(self, news: MQTTMessage | Exception) -> None:
+    def _came(self, news: MQTTMessage | Exception | None) -> None:
         """Pass something from the client's thread to the source."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, news)
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record]:
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | CaughtUp]:
         """See Source.read."""
         await self._connect(self.client)
         async for record in self._messages(position or 0):
             yield record
 
-    async def sample(self, unit: Any) -> AsyncIterator[Record]:
+    async def sample(self, unit: Any) -> AsyncIterator[Record | CaughtUp]:
         """See Source.sample. It reads as another client, so that the source's messages stay with the broker."""
         await self._connect("")
         async for record in self._messages(0):
             yield record
 
-    async def _messages(self, number: int) -> AsyncIterator[Record]:
+    async def _messages(self, number: int) -> AsyncIterator[Record | CaughtUp]:
         while True:
+            if self._waiting.empty() and self._is_connected:
+                yield CaughtUp()
             news = await self._waiting.get()
+            if news is None:
+                self._is_connected = True
+                continue
             if isinstance(news, Exception):
                 raise news
             number += 1

@@ -6,12 +6,12 @@ from datetime import UTC, datetime
 from urllib.parse import quote
 
 import obstore
-from obstore.exceptions import AlreadyExistsError
+from obstore.exceptions import AlreadyExistsError, BaseError
 
 from ottla.client import ConfigError
 
 from ...connector import Sink
-from ...model import Batch
+from ...model import Batch, DestinationError
 from ...secrets import Secret
 from ..rows import line_of
 from .store import connected
@@ -46,6 +46,8 @@ class ObjectSink(Sink):
     """The address of a server that speaks S3, such as ``https://storage.example.com``."""
     region: str = ""
     """The region of the bucket."""
+
+    identifies_by_offset = True
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -87,8 +89,10 @@ class ObjectSink(Sink):
             found = await obstore.get_async(self._store, name, options={"head": True})
             known = found.attributes.get(END)
             if known is None:
-                raise RuntimeError(f"{name} is the object of another program") from None
+                raise DestinationError(f"{name} is the object of another program") from None
             return int(known)
+        except BaseError as error:  # a store never refuses an object for one of its lines
+            raise DestinationError(f"{name} cannot be written: {error}") from error
         return end
 
     def _name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:

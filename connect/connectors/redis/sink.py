@@ -8,7 +8,7 @@ from redis.exceptions import ResponseError
 from ottla.client import ConfigError
 
 from ...connector import Sink
-from ...model import Batch, Record
+from ...model import Batch, DestinationError, Record
 from ...secrets import Secret
 from .server import connected
 
@@ -68,9 +68,13 @@ class RedisSink(Sink):
                     id=f"{(record.offset or 0) + 1}-0",
                     maxlen=self.length or None,
                 )
-            for answer in await pipeline.execute(raise_on_error=False):
+            try:
+                answers = await pipeline.execute(raise_on_error=False)
+            except ResponseError as error:  # such as a replica, or maxmemory
+                raise DestinationError(f"Redis refuses entries: {error}") from error
+            for answer in answers:
                 if isinstance(answer, Exception) and not (isinstance(answer, ResponseError) and OLDER in str(answer)):
-                    raise answer
+                    raise DestinationError(f"Redis refuses entries: {answer}") from answer
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""

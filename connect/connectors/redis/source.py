@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from ...connector import Source
-from ...model import Bad, Record
+from ...model import Bad, CaughtUp, Record
 from ...secrets import Secret
 from .server import connected
 
@@ -39,7 +39,7 @@ class RedisSource(Source):
         """See Source.units."""
         return self.streams
 
-    async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any]]:
+    async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
         """See Source.read."""
         position = position or "0-0"
         while True:
@@ -49,6 +49,8 @@ class RedisSource(Source):
             entries = found[0][1]
             position = entries[-1][0].decode()
             yield [self._record(unit, number.decode(), fields) for number, fields in entries]
+            if len(entries) < ENTRIES_AT_ONCE:
+                yield CaughtUp()
 
     def _record(self, stream: str, number: str, fields: dict[bytes, bytes]) -> Record | Bad:
         """Return an entry as a record. The first half of its number is a time, unless a program has chosen it."""

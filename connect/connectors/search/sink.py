@@ -7,13 +7,17 @@ import msgspec
 from aiohttp import ClientSession, ClientTimeout
 
 from ...connector import Sink
-from ...model import Bad, Batch, Record
+from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
 from ..http.session import check_url, failed, session
 
 DONE = 409
 """The status of a document that the index has in this version, or in a later one."""
 BUSY = 429
+OF_INDEX = ("cluster_block_exception", "index_closed_exception", "index_not_found_exception", "security_exception")
+"""The types of errors that say nothing about a document."""
+OF_TARGET = ("op_type of create", "no write index is defined")
+"""Parts of the reasons with which a data stream, or an alias, refuses every document."""
 
 
 class SearchSink(Sink):
@@ -29,6 +33,8 @@ class SearchSink(Sink):
     """The index, in lower case. ``{topic}`` is replaced."""
     authorization: Secret = Secret("")
     """The header ``Authorization``, such as ``Basic ${env:SEARCH_LOGIN}`` or ``ApiKey ${env:SEARCH_KEY}``."""
+
+    identifies_by_offset = True
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -47,7 +53,8 @@ class SearchSink(Sink):
         body = b"\n".join([*lines, b""])
         async with self._session.post(url, data=body, headers=kind, timeout=ClientTimeout(60)) as answer:
             if answer.status != 200:
-                raise await failed(answer)
+                error = await failed(answer)
+                raise DestinationError(str(error)) if answer.status in (401, 403, 404) else error
             done = msgspec.json.decode(await answer.read())
         if done["errors"]:
             for record, item in zip(batch, done["items"], strict=True):
@@ -83,12 +90,14 @@ def _identity(record: Record) -> str:
 
 
 def _check(record: Record, result: dict[str, Any]) -> None:
-    """Raise Bad if the index refuses a document, and ConnectionError if it may take it later."""
+    """Raise Bad if the index refuses this document, DestinationError if all, and ConnectionError if it is busy."""
     status = result["status"]
     if status < 300 or status == DONE or (record.value is None and status == 404):
         return
     error = result.get("error") or {}
     reason = error.get("caused_by", {}).get("reason") or error.get("reason")
+    if error.get("type") in OF_INDEX or status in (401, 403) or any(part in (reason or "") for part in OF_TARGET):
+        raise DestinationError(f"the index refuses all documents: {error.get('type')}: {reason}")
     if status == BUSY or status >= 500:
         raise ConnectionError(f"the index answered {status}: {reason}")
     raise Bad(record, f"the index refuses it: {reason}")

@@ -247,6 +247,8 @@ def _type(properties: Properties) -> str:
 
 def _shown(status: Status) -> dict[str, Any]:
     found = {"state": status.state, "worker_id": status.worker_id, "version": status.version}
+    if status.waiting:
+        found["waiting"] = status.waiting
     return found if status.trace is None else {**found, "trace": status.trace}
 
 

@@ -3,17 +3,11 @@
 from collections.abc import Iterable
 
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import GaugeMetricFamily, Metric
 
+from ...metrics import LABELS, TaskSample, task_metrics
 from ...tasks.supervisor import State
 from ..worker import Worker
-
-LABELS = ["connector", "task"]
-COUNTERS = {
-    "records": "Records that a task has written",
-    "dead_letters": "Records that a task could not write",
-    "restarts": "How often a task has failed and was started again",
-}
 
 
 class Figures:
@@ -26,21 +20,19 @@ class Figures:
 
     def collect(self) -> Iterable[Metric]:
         """Yield all metrics. The registry calls this at every scrape."""
-        counters = {
-            name: CounterMetricFamily(f"ottla_connect_{name}", text, labels=LABELS) for name, text in COUNTERS.items()
-        }
-        running = GaugeMetricFamily("ottla_connect_running", "Whether a task runs", labels=LABELS)
-        lag = GaugeMetricFamily("ottla_connect_lag_seconds", "Time since a task had done everything", labels=LABELS)
         memory = GaugeMetricFamily("ottla_connect_memory_bytes", "Memory of a task's process", labels=LABELS)
+        samples = {}
         for (name, number), task in self._worker.tasks.items():
-            labels, report = [name, str(number)], task.report
-            counters["records"].add_metric(labels, task.records + report.records)
-            counters["dead_letters"].add_metric(labels, task.dead_letters + report.dead_letters)
-            counters["restarts"].add_metric(labels, task.restarts)
-            running.add_metric(labels, task.state is State.RUNNING)
-            memory.add_metric(labels, task.memory_bytes())
-            lag.add_metric(labels, task.lag_s)
-        yield from (*counters.values(), running, lag, memory)
+            samples[name, number] = TaskSample(
+                records=task.records + task.report.records,
+                dead_letters=task.dead_letters + task.report.dead_letters,
+                restarts=task.restarts,
+                running=task.state is State.RUNNING,
+                lag_seconds=task.lag_s,
+                waiting=bool(task.waiting),
+            )
+            memory.add_metric([name, str(number)], task.memory_bytes())
+        yield from (*task_metrics(samples), memory)
 
     def page(self) -> bytes:
         """Return the page as text in Prometheus' format."""

@@ -1,0 +1,83 @@
+"""The metrics of tasks for Prometheus, which workers and `ottla connect run` share."""
+
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+from aiohttp import web
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from ottla.client import ConfigError
+
+LABELS = ["connector", "task"]
+COUNTERS = {
+    "records": "Records that a task has written",
+    "dead_letters": "Records that a task could not write",
+    "restarts": "How often a task has failed and was started again",
+}
+GAUGES = {
+    "running": "Whether a task runs",
+    "lag_seconds": "Time since a task had done everything",
+    "waiting": "Whether a task waits for something, such as a topic or its destination",
+}
+
+
+class TaskSample(NamedTuple):
+    """The metrics of one task. See COUNTERS and GAUGES."""
+
+    records: int
+    dead_letters: int
+    restarts: int
+    running: bool
+    lag_seconds: float
+    waiting: bool
+
+
+Samples = Mapping[tuple[str, int], TaskSample]
+"""By the name of the connector and the number of the task."""
+
+
+def task_metrics(samples: Samples) -> Iterator[Metric]:
+    """Yield the metrics of tasks."""
+    for name, text in (COUNTERS | GAUGES).items():
+        kind = CounterMetricFamily if name in COUNTERS else GaugeMetricFamily
+        family = kind(f"ottla_connect_{name}", text, labels=LABELS)
+        for (connector, number), sample in samples.items():
+            family.add_metric([connector, str(number)], getattr(sample, name))
+        yield family
+
+
+class _Tasks(Collector):
+    def __init__(self, sample: Callable[[], Samples]) -> None:
+        self._sample = sample
+
+    def collect(self) -> Iterator[Metric]:
+        return task_metrics(self._sample())
+
+
+@asynccontextmanager
+async def serve_metrics(address: str, sample: Callable[[], Samples]) -> AsyncIterator[None]:
+    """Serve /metrics at HOST:PORT. Raises ConfigError."""
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal() or int(port) > 65535:
+        raise ConfigError(f"the address for metrics is {address!r:.100}.", hint="Write it like 127.0.0.1:9404.")
+    registry = CollectorRegistry()
+    registry.register(_Tasks(sample))
+
+    async def page(_: web.Request) -> web.Response:
+        return web.Response(body=generate_latest(registry), content_type="text/plain", charset="utf-8")
+
+    application = web.Application()
+    application.router.add_get("/metrics", page)
+    runner = web.AppRunner(application, access_log=None, shutdown_timeout=1)
+    await runner.setup()
+    try:
+        try:
+            await web.TCPSite(runner, host.strip("[]"), int(port)).start()
+        except OSError as error:
+            raise ConfigError(f"metrics cannot be served at {address}: {error.strerror}.") from error
+        yield
+    finally:
+        await runner.cleanup()

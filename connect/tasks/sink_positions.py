@@ -1,0 +1,239 @@
+"""The position of a sink: where it begins in each partition, and whether that position still belongs to the topic.
+
+A sink has the commit of its group, which names the topic's id, and perhaps an offset in its destination. The commit
+also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a ``Note`` that
+relates the two. A commit disappears with its topic, so the ids of the topics of a sink that depends on offsets are
+stored like the positions of a source.
+
+Invariant: a sink never begins after a record that is neither written nor a dead letter, unless its group was moved.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client.group.positions import commit_with_metadata, fetch_commits, finished_offsets, topic_id_of
+
+from ..connector import Sink
+from ..model import Bad, Record
+from .calls import call
+from .encoding import position_value, unit_key
+from .ledger import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
+from .sink_task import Place, stores_offsets
+
+log = logging.getLogger("ottla.connect")
+
+PASSED = "the sink could not write it, but wrote later records, and was interrupted before it stored the cause"
+
+
+class Note(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The metadata of a commit of a sink that stores offsets."""
+
+    written: int | None = None
+    """The destination's offset. If it still has that, no record before the commit is missing there."""
+    suspects_end: int | None = None
+    """The records from the commit up to this offset have failed. If the destination is further, it lacks them."""
+
+
+class Positions(NamedTuple):
+    """What is known about a partition when a sink gets it."""
+
+    start: int
+    end: int
+    committed: int | None = None
+    stored: int | None = None  # in the destination
+    note: Note = Note()
+
+
+def first_offset(name: str, place: Place, known: Positions) -> int:
+    """Return where a sink begins. Raises ConfigError if that would hide a gap."""
+    start, end, committed, stored, note = known
+    partition, group = f"{place[0]}-{place[1]}", f"connect-{name}"
+    if stored is not None and stored > end:
+        raise ConfigError(
+            f"the destination is at offset {stored} of {partition}, which ends at {end}. The topic was created again, "
+            "or has lost records.",
+            hint="Remove the sink's offsets from the destination, or give it another destination.",
+        )
+    offset = committed if stored is None else stored
+    if stored is not None and committed is not None and committed > stored:
+        if note.written is not None and stored >= note.written:
+            offset = committed
+        elif note.written is None and stored < start <= committed:
+            log.warning("%s skips the deleted offsets %d to %d of %s.", name, stored, start - 1, partition)
+            offset = start
+    if offset is None:
+        return start
+    if offset > end:
+        raise ConfigError(
+            f"the sink is at offset {offset} of {partition}, which ends at {end}. The topic has lost records.",
+            hint=f"To write what it has now, run: ottla group seek {group} --to start -t {place[0]}",
+        )
+    if offset < start:
+        raise ConfigError(
+            f"the offsets {offset} to {start - 1} of {partition} were deleted before the sink had written them.",
+            hint=f"To go on without them, run: ottla group seek {group} --to {place[0]}:{place[1]}:{start}",
+        )
+    return offset
+
+
+class TopicIds:
+    """The ids of the topics to which the offsets in a sink's destination belong."""
+
+    def __init__(self, client: Client, name: str, sink: Sink, offsets: str = OFFSETS) -> None:
+        self._client = client
+        self._name = name
+        self._sink = sink
+        self._offsets = offsets
+        self._is_needed = sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids)
+        self._known: dict[str, str] = {}
+
+    async def load(self) -> None:
+        """Read the stored ids."""
+        if not self._is_needed:
+            return
+        try:
+            try:
+                found = await read_positions(self._client, self._name, self._offsets)
+            except TopicNotFound:
+                await create_compacted(self._client, self._offsets, OFFSETS_PARTITIONS)
+                found = []
+        except OttlaError as error:
+            self._go_on_if_denied(error)
+            return
+        self._known = {unit["topic"]: at["topic_id"] for unit, at in found if isinstance(at, dict) and "topic_id" in at}
+
+    def _go_on_if_denied(self, error: OttlaError) -> None:
+        if "AUTHORIZATION" not in error.code:
+            raise error
+        self._is_needed = False
+        log.warning("%s may not use %s, so it may not notice a recreated topic: %s", self._name, self._offsets, error)
+
+    async def check(self, ids: Mapping[str, str]) -> None:
+        """Store the ids of topics. Raises ConfigError if the destination has offsets that belong to another id."""
+        if any(self._known.get(topic, topic_id) != topic_id for topic, topic_id in ids.items()):
+            await self.load()  # another task may have accepted the new id
+        for topic, topic_id in ids.items():
+            if not self._is_needed or self._known.get(topic) == topic_id:
+                continue
+            if topic in self._known:
+                await self._check_unused(topic)
+            try:
+                async with self._client.producer() as producer:
+                    key = unit_key(self._name, {"topic": topic})
+                    await producer.send(self._offsets, position_value({"topic_id": topic_id}), key)
+            except OttlaError as error:
+                self._go_on_if_denied(error)
+            self._known[topic] = topic_id
+
+    async def _check_unused(self, topic: str) -> None:
+        if self._sink.identifies_by_offset:
+            hint = f"Empty the destination or give it another one. Then run: ottla connect offsets {self._name} --reset"
+        else:
+            places = [(topic, each.partition) for each in (await self._client.cluster.topic(topic)).partitions]
+            stored = await call(self._sink.offsets, places)
+            if not any(stored.get(place) for place in places):
+                return
+            hint = "Remove the sink's offsets from the destination, or give it another destination."
+        raise ConfigError(
+            f"the topic {topic} was deleted and created again, and the destination has offsets of the old one, so new "
+            "records would count as written.",
+            hint=hint,
+        )
+
+
+class SinkPositions:
+    """Finds and commits the positions of one member of a sink's group. ``bury`` stores and counts dead letters."""
+
+    def __init__(
+        self, client: Client, name: str, sink: Sink, ids: TopicIds, bury: Callable[[list[Bad]], Awaitable[None]]
+    ) -> None:
+        self._client = client
+        self._name = name
+        self._sink = sink
+        self._ids = ids
+        self._bury = bury
+        self._committed: dict[Place, int] = {}  # by this member, since it has got the partition
+        self._written: dict[Place, int] = {}
+
+    async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[Place]) -> None:
+        """Move newly assigned partitions to their first offsets. Raises ConfigError."""
+        sink = self._sink
+        ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in places}
+        sink.topic_ids = {**sink.topic_ids, **ids}
+        await self._ids.check(ids)
+        stored = await call(sink.offsets, list(places))
+        commits = await fetch_commits(consumer, places)
+        starts: Mapping[Place, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
+        ends: Mapping[Place, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
+        for place in places:
+            committed, metadata = commits.get(place, (None, ""))
+            known = Positions(starts[place], ends[place], committed, stored.get(place), _note(metadata))
+            offset = first_offset(self._name, place, known)
+            until = known.note.suspects_end
+            if until is not None and committed is not None and (known.stored or 0) > committed:
+                await self._bury_passed(place, max(committed, known.start), min(until, offset))
+            if offset != committed:
+                await consumer.seek(*place, offset)
+            self._committed.pop(place, None)
+            self._written.pop(place, None)
+            if known.stored is not None:
+                self._written[place] = known.stored
+
+    async def _bury_passed(self, place: Place, begin: int, end: int) -> None:
+        """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
+        bad = []
+        async with self._client.consumer(place[0], partitions=[place[1]], start=begin) as consumer:
+            async for found in consumer.read_to_end():
+                if found.offset >= end:
+                    break
+                record = Record(found.topic, found.value, found.key, found.headers, found.timestamp_ms)
+                record.partition, record.offset = found.partition, found.offset
+                bad.append(Bad(record, PASSED))
+        await self._bury(bad)
+
+    def wrote(self, ends: Mapping[Place, int]) -> None:
+        """See TrackedInputs.wrote."""
+        if stores_offsets(self._sink):
+            self._written.update(ends)
+
+    async def commit(
+        self,
+        consumer: GroupConsumer[bytes, bytes],
+        offsets: Mapping[Place, int],
+        suspects_ends: Mapping[Place, int] | None = None,
+    ) -> None:
+        """Commit offsets of the partitions that the member still has."""
+        commits = {}
+        for place in offsets.keys() & consumer.assignment:
+            note = Note(self._written.get(place), (suspects_ends or {}).get(place))
+            commits[place] = offsets[place], "" if note == Note() else msgspec.json.encode(note).decode()
+        await commit_with_metadata(consumer, commits)
+        self._committed.update({place: offset for place, (offset, _) in commits.items()})
+
+    async def suspect(self, consumer: GroupConsumer[bytes, bytes], records: Sequence[Record]) -> None:
+        """See TrackedInputs.suspect."""
+        firsts = {(each.topic, each.partition or 0): each.offset or 0 for each in reversed(records)}
+        ends = {(each.topic, each.partition or 0): (each.offset or 0) + 1 for each in records}
+        await self.commit(consumer, firsts, ends)
+
+    async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[Place, int]) -> None:
+        """Commit the first offsets before the first write, so that a later gap is noticed and an old note is gone."""
+        if new := {place: offset for place, offset in firsts.items() if place not in self._committed}:
+            await self.commit(consumer, new)
+
+    async def advance(self, consumer: GroupConsumer[bytes, bytes], places: Collection[Place]) -> None:
+        """Commit past transaction markers while all records are written, so that their deletion is no gap."""
+        finished = finished_offsets(consumer, places)
+        if new := {place: offset for place, offset in finished.items() if offset > self._committed.get(place, -1)}:
+            await self.commit(consumer, new)
+
+
+def _note(metadata: str) -> Note:
+    try:
+        return msgspec.json.decode(metadata, type=Note)
+    except msgspec.DecodeError:  # it is empty, or that of another program
+        return Note()

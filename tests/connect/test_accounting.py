@@ -1,0 +1,366 @@
+"""On a cluster, each record is written, or is a dead letter, or its connector stops and says why."""
+
+import asyncio
+import itertools
+import socket
+from contextlib import asynccontextmanager
+
+import aiohttp
+import msgspec
+import pytest
+
+import ottla.client as ottla
+from ottla.cli.main import run as command
+from ottla.client import ConfigError
+from ottla.client.testing import cluster
+from ottla.connect import Bad, Record, Sink, Source, letters
+from ottla.connect.configuration import Configured, check_connector
+from ottla.connect.run import make_task, run
+from ottla.connect.table_headers import TABLE, TableHeader
+from ottla.connect.tasks import group_inputs
+from ottla.connect.tasks.dead_letters import bury
+from ottla.connect.tasks.ledger import ClusterLedger, forget_positions
+from tests.client.time_limit import limited
+
+NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(num_partitions=1) as running:
+        yield running
+
+
+@pytest.fixture
+async def client(servers, monkeypatch):
+    monkeypatch.setattr(group_inputs, "LOOK_S", 0.05)
+    async with ottla.connect(servers) as connected:
+        yield connected
+
+
+@pytest.fixture
+def name():
+    """The name of a connector, and of its topic."""
+    return f"n{next(NUMBERS)}"
+
+
+class Appending(Sink):
+    """Appends values to a list, and fails at b"poison"."""
+
+    def __init__(self):
+        self.values = []
+
+    async def write(self, batch):
+        if any(record.value == b"poison" for record in batch):
+            raise ValueError("poison")
+        for record in batch:
+            if record.value.startswith(b"bad"):
+                raise Bad(record, "refused")
+        self.values += [record.value for record in batch]
+
+
+class Exact(Appending):
+    """Stores its offsets with the values."""
+
+    def __init__(self):
+        super().__init__()
+        self.ends = {}
+
+    async def offsets(self, partitions):
+        return {place: self.ends[place] for place in partitions if place in self.ends}
+
+    async def write(self, batch):
+        await super().write(batch)
+        self.ends |= batch.ends
+
+
+def of(name, connector, topics=None):
+    topics = topics or ([name] if isinstance(connector, Sink) else [])
+    return Configured(name, type(connector), lambda: connector, topics, [])
+
+
+@asynccontextmanager
+async def running(client, configured):
+    """Run a task. The block gets it, and a function that waits for a condition or raises the task's error."""
+    task = make_task(client, configured, ClusterLedger(client, configured.name))
+    work = asyncio.create_task(task.run())
+
+    async def until(condition):
+        while not condition():
+            if work.done():
+                work.result()
+            await asyncio.sleep(0.01)
+
+    try:
+        yield task, until
+    finally:
+        work.cancel()
+        await asyncio.gather(work, return_exceptions=True)
+
+
+async def drain(client, configured):
+    async with running(client, configured) as (task, until):
+        await until(lambda: task.is_idle)
+
+
+async def send(client, topic, *values, key=None, headers=()):
+    async with client.producer() as producer:
+        for value in values:
+            await producer.send(topic, value, key, headers)
+
+
+async def recreate(client, topic, *values):
+    await client.admin.delete_topic(topic)
+    await client.admin.create_topic(topic, partitions=1)
+    await client.cluster.refresh([topic])
+    await send(client, topic, *values)
+
+
+async def stored(client, topic):
+    async with client.consumer(topic) as consumer:
+        return [record async for record in consumer.read_to_end()]
+
+
+async def dead(client, name):
+    return [each.record.value for each in await letters.waiting_letters(client, name)]
+
+
+# --- positions -------------------------------------------------------------------------------------------------------
+
+
+@limited
+async def test_a_topic_that_is_recreated_while_a_sink_runs_is_read_anew(client, name):
+    sink = Appending()
+    await send(client, name, b"a", b"b")
+    async with running(client, of(name, sink)) as (task, until):
+        await until(lambda: task.is_idle)
+        old = sink.topic_ids[name]
+        await recreate(client, name, b"c", b"d", b"e")
+        await until(lambda: b"e" in sink.values)
+    assert sink.values == [b"a", b"b", b"c", b"d", b"e"]
+    assert old != sink.topic_ids[name] == (await client.admin.describe_topic(name)).topic_id
+
+
+@limited
+async def test_a_sink_with_offsets_stops_at_a_recreated_topic_until_they_are_removed(client, name):
+    sink = Exact()
+    await send(client, name, b"a", b"b")
+    await drain(client, of(name, sink))
+    await recreate(client, name, b"c", b"d", b"e")
+    with pytest.raises(ConfigError, match="deleted and created again"):
+        await drain(client, of(name, sink))
+    sink.ends.clear()
+    await drain(client, of(name, sink))
+    assert sink.values == [b"a", b"b", b"c", b"d", b"e"]
+
+
+@limited
+async def test_a_sink_that_identifies_records_by_offset_stops_until_it_is_reset(client, name):
+    sink = Appending()
+    sink.identifies_by_offset = True
+    await send(client, name, b"a")
+    await drain(client, of(name, sink))
+    await recreate(client, name, b"b")
+    with pytest.raises(ConfigError, match=f"ottla connect offsets {name} --reset"):
+        await drain(client, of(name, sink))
+    await forget_positions(client, name)
+    await drain(client, of(name, sink))
+    assert sink.values == [b"a", b"b"]
+
+
+@limited
+async def test_the_files_sink_appends_a_recreated_topic(client, name, tmp_path):
+    files = check_connector(name, {"use": "files-sink", "topics": [name], "directory": str(tmp_path)})
+    await send(client, name, b"a", b"b")
+    await drain(client, files)
+    await recreate(client, name, b"c", b"d", b"e")
+    await drain(client, files)
+    assert (tmp_path / f"{name}-0.jsonl").read_text().split() == list("abcde")
+
+
+@limited
+async def test_an_offset_without_an_id_that_is_beyond_the_end_stops_the_sink(client, name):
+    sink = Exact()
+    sink.ends[name, 0] = 5
+    await send(client, name, b"a")
+    with pytest.raises(ConfigError, match=f"offset 5 of {name}-0, which ends at 1"):
+        await drain(client, of(name, sink))
+
+
+@pytest.mark.parametrize("kind", [Appending, Exact])
+@limited
+async def test_deleted_records_stop_a_sink_until_its_group_is_moved(client, servers, name, kind):
+    sink = kind()
+    await send(client, name, b"a")
+    await drain(client, of(name, sink))
+    await send(client, name, b"b", b"c", b"d")
+    await client.admin.delete_records(name, {0: 3})
+    with pytest.raises(ConfigError, match=f"offsets 1 to 2 of {name}-0 were deleted") as raised:
+        await drain(client, of(name, sink))
+    remedy = raised.value.hint.partition("ottla ")[2].split()
+    assert await asyncio.to_thread(command, [*remedy, "-y", "--servers", ",".join(servers)]) == 0
+    await drain(client, of(name, sink))
+    assert sink.values == [b"a", b"d"]
+
+
+@limited
+async def test_a_deleted_transaction_marker_is_no_gap(client, name):
+    sink = Exact()
+    async with client.transaction(name) as transaction:
+        await transaction.send(name, b"a")
+    async with running(client, of(name, sink)) as (task, until):
+        await until(lambda: task.is_idle)
+        while (await client.admin.describe_group(f"connect-{name}")).partitions[0].committed != 2:
+            await asyncio.sleep(0.01)
+    await client.admin.delete_records(name, {0: 2})
+    await send(client, name, b"b")
+    await drain(client, of(name, sink))
+    assert sink.values == [b"a", b"b"]
+
+
+@limited
+async def test_a_sink_writes_the_topics_that_exist_and_waits_for_the_others(client, name):
+    sink = Appending()
+    async with running(client, of(name, sink, [name, f"{name}-late"])) as (task, until):
+        await until(lambda: task.progress.waiting == f"the topic {name}, {name}-late to be created")
+        await send(client, name, b"a")
+        await until(lambda: sink.values)
+        assert task.progress.waiting == f"the topic {name}-late to be created"
+        await send(client, f"{name}-late", b"b")
+        await until(lambda: len(sink.values) == 2)
+        assert (sink.values, task.progress.waiting) == ([b"a", b"b"], "")
+
+
+# --- dead letters ----------------------------------------------------------------------------------------------------
+
+
+@limited
+async def test_a_record_that_the_destination_passed_before_a_crash_is_a_dead_letter(client, name):
+    sink = Exact()
+    await send(client, name, b"a", b"poison", b"b")
+
+    async def crash(bad):
+        raise SystemError("killed")
+
+    async with running(client, of(name, sink)) as (task, until):
+        task._bury = crash
+        with pytest.raises(SystemError):
+            await until(lambda: False)
+    assert (sink.ends, await dead(client, name)) == ({(name, 0): 3}, [])
+    for _ in range(2):
+        await drain(client, of(name, sink))
+    assert (sink.values, await dead(client, name)) == ([b"a", b"b"], [b"poison"])
+
+
+@limited
+async def test_a_large_last_record_is_one_whole_dead_letter_of_a_sink(client, name, caplog):
+    sink, large = Exact(), b"bad" + bytes(2_000_000)
+    await client.admin.create_topic(name, partitions=1, config={"max.message.bytes": 3_000_000})
+    await send(client, name, b"a", large)
+    for _ in range(2):
+        await drain(client, of(name, sink))
+    assert await dead(client, name) == [large]
+    assert f"{name} made a dead letter of the record at offset 1 of {name}-0: refused" in caplog.text
+
+
+@limited
+async def test_a_large_record_of_a_source_is_counted_kept_whole_and_retried(client, servers, name):
+    large = bytes(2_000_000)
+
+    class Large(Source):
+        async def read(self, unit, position):
+            if position is None:
+                yield [Record(name, large, b"1"), Record(name, b"small", b"2", position=1)]
+
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+    work = asyncio.create_task(run([of(name, Large())], ",".join(servers), address))
+    while not await dead(client, name):
+        assert not work.done()
+        await asyncio.sleep(0.05)
+    async with aiohttp.ClientSession() as session:
+        page = ""
+        while f'ottla_connect_dead_letters_total{{connector="{name}",task="0"}} 1.0' not in page:
+            page = await (await session.get(f"http://{address}/metrics")).text()
+    work.cancel()
+    await asyncio.wait([work])
+    await client.admin.alter_topic_config(name, {"max.message.bytes": 3_000_000})
+    await client.cluster.refresh([name])
+    assert await letters.retry(client, name, await letters.waiting_letters(client, name)) == (1, [])
+    assert [record.value for record in await stored(client, name)] == [b"small", large]
+
+
+async def refuse(client, name, *values):
+    """Make dead letters, as a sink does, of the records with these values."""
+    found = [
+        Record(each.topic, each.value, each.key, each.headers, each.timestamp_ms, None, each.partition, each.offset)
+        for each in await stored(client, name)
+        if each.value in values
+    ]
+    await bury(client, name, [Bad(each, "refused") for each in found])
+
+
+async def retried(client, name):
+    written, skipped = await letters.retry(client, name, await letters.waiting_letters(client, name))
+    assert await dead(client, name) == []
+    return written, {letter.record.value: reason for letter, reason in skipped}
+
+
+@limited
+async def test_a_retry_undoes_no_newer_record_and_keeps_the_partition(client, name):
+    await client.admin.create_topic(name, partitions=3)
+    await send(client, name, b"updated", b"newer", key=b"1")
+    await send(client, name, b"deleted", None, key=b"2")
+    async with client.producer() as producer:
+        for partition in range(3):
+            for value in (b"first", b"last"):
+                await producer.send(name, value, b"p%d" % partition, partition=partition)
+    await refuse(client, name, b"updated", b"deleted", b"first", b"last")
+    newer = dict.fromkeys([b"updated", b"deleted", b"first"], letters.NEWER_RECORD)
+    assert await retried(client, name) == (3, newer)
+    last = {record.partition: (record.key, record.value) for record in await stored(client, name)}
+    assert last == {partition: (b"p%d" % partition, b"last") for partition in range(3)}
+
+
+@limited
+async def test_a_retry_skips_an_old_generation_and_what_it_cannot_check(client, name):
+    def table(generation):
+        return ((TABLE, msgspec.json.encode(TableHeader("shop", "public", "t", generation))),)
+
+    await send(client, name, b"trimmed", key=b"0")
+    await send(client, name, b"old", key=b"1", headers=table(1))
+    await send(client, name, b"new", key=b"2", headers=table(2))
+    await refuse(client, name, b"trimmed", b"old", b"new")
+    await client.admin.delete_records(name, {0: 1})
+    assert await retried(client, name) == (1, {b"trimmed": letters.NO_HISTORY, b"old": letters.NEWER_GENERATION})
+
+
+@limited
+async def test_a_retry_of_a_source_writes_only_the_newest_record_of_each_key(client, name):
+    async with client.producer() as producer:
+        await producer.send(name, b"older", b"1", timestamp_ms=1)
+    rows = [(b"first", b"1"), (b"second", b"1"), (b"stale", b"2")]
+    await bury(client, name, [Bad(Record(name, value, key), "refused") for value, key in rows])
+    async with client.producer() as producer:
+        await producer.send(
+            name, b"newer", b"2", timestamp_ms=(await stored(client, f"dlq.connect-{name}"))[-1].timestamp_ms + 1
+        )
+    assert await retried(client, name) == (1, {b"first": letters.NEWER_LETTER, b"stale": letters.NEWER_RECORD})
+    assert (await stored(client, name))[-1].value == b"second"
+
+
+@limited
+async def test_a_record_that_is_written_during_a_retry_is_not_undone(client, name, monkeypatch):
+    await send(client, name, b"old", key=b"1")
+    await refuse(client, name, b"old")
+    read_history = letters._read_history
+
+    async def overtaken(*arguments):
+        history = await read_history(*arguments)
+        monkeypatch.setattr(letters, "_read_history", read_history)
+        await send(client, name, b"new", key=b"1")
+        return history
+
+    monkeypatch.setattr(letters, "_read_history", overtaken)
+    assert await retried(client, name) == (0, {b"old": letters.NEWER_RECORD})
+    assert [record.value for record in await stored(client, name)] == [b"old", b"new"]
