@@ -3,7 +3,7 @@
 from functools import partial
 from pathlib import Path
 
-from ottla.client import Client, ConfigError
+from ottla.client import Client, ConfigError, OttlaError
 from ottla.connect.configuration import Configured, read_file
 
 from ..options import confirm
@@ -11,37 +11,76 @@ from ..output import counted, talk
 from ..sdk import with_client
 
 Offsets = dict[tuple[str, int], int]
+Refusals = list[tuple[str, OttlaError]]
 
 
 def cut_over(file: str, groups: list[str], servers: str, *, yes: bool) -> None:
-    """Set the offsets of groups to those that fit their places in the Kafka cluster. Raises ConfigError."""
-    from ottla.connect.connectors.kafka.cutover import groups_of, translated
+    """Set the offsets of groups to those that fit their places in the Kafka cluster.
+
+    A group that cannot be moved does not hold up the others. Its OttlaError is raised at the end.
+    """
     from ottla.connect.connectors.kafka.source import KafkaSource
 
     mirrors = [each for each in read_file(Path(file)) if issubclass(each.kind, KafkaSource)]
     if not mirrors:
         raise ConfigError(f"{file} has no kafka-source.")
-
-    async def translate(each: Configured, client: Client) -> dict[str, Offsets]:
-        source = each.make()
-        assert isinstance(source, KafkaSource)
-        wanted = groups or await groups_of(source)
-        return {group: await translated(source, client, each.name, group) for group in wanted}
-
+    refusals: Refusals = []
     for mirror in mirrors:
-        found = with_client(servers, partial(translate, mirror))
-        moved = {group: offsets for group, offsets in found.items() if offsets}
-        for group, offsets in moved.items():
-            for (topic, partition), offset in sorted(offsets.items()):
-                talk(f"{group}: {topic}-{partition} goes on at {offset}")
-        if not moved:
+        earlier = len(refusals)
+        moved = with_client(servers, partial(_translate, mirror, groups, refusals))
+        if moved:
+            confirm(f"Set the offsets of {counted(len(moved), 'group')}?", yes)
+            if stored := with_client(servers, partial(_store, moved, refusals)):
+                talk(f"{counted(stored, 'group')} can go on here.")
+        elif len(refusals) == earlier:
             talk(f"No group of {mirror.name} has read a topic that was copied.")
+    for group, error in refusals:
+        talk(f"{group} was not moved{':' if len(refusals) == 1 else f': {error}'}")
+    if len(refusals) == 1:
+        raise refusals[0][1]
+    if refusals:
+        kind = ConfigError if all(isinstance(error, ConfigError) for _, error in refusals) else OttlaError
+        names = dict.fromkeys(group for group, _ in refusals)
+        raise kind(
+            f"{counted(len(names), 'group')} cannot go on here.",
+            hint=f"Repeat the command with {' '.join(f'--group {name}' for name in names)}",
+        )
+
+
+async def _translate(mirror: Configured, groups: list[str], refusals: Refusals, client: Client) -> dict[str, Offsets]:
+    """Print and return the offsets of the groups that can be moved."""
+    from ottla.connect.connectors.kafka.cutover import groups_of, translated
+    from ottla.connect.connectors.kafka.source import KafkaSource
+
+    source = mirror.make()
+    assert isinstance(source, KafkaSource)
+    compares = not mirror.transforms and not mirror.use_schema
+    moved: dict[str, Offsets] = {}
+    notes: list[str] = []
+    for group in groups or await groups_of(source):
+        try:
+            offsets = await translated(source, client, mirror.name, group, notes=notes, compares=compares)
+        except OttlaError as error:
+            refusals.append((group, error))
             continue
-        confirm(f"Set the offsets of {counted(len(moved), 'group')}?", yes)
+        if offsets:
+            moved[group] = offsets
+        elif groups:
+            notes.append(f"{group} has no offset in a topic of {mirror.name}.")
+        for (topic, partition), offset in sorted(offsets.items()):
+            talk(f"{group}: {topic}-{partition} goes on at {offset}")
+    for note in dict.fromkeys(notes):
+        talk(note)
+    return moved
 
-        async def store(client: Client, moved: dict[str, Offsets] = moved) -> None:
-            for group, offsets in moved.items():
-                await client.admin.set_offsets(group, offsets)
 
-        with_client(servers, store)
-        talk(f"{counted(len(moved), 'group')} can go on here.")
+async def _store(moved: dict[str, Offsets], refusals: Refusals, client: Client) -> int:
+    """Set the offsets, and return for how many groups that has succeeded."""
+    stored = 0
+    for group, offsets in moved.items():
+        try:
+            await client.admin.set_offsets(group, offsets)
+            stored += 1
+        except OttlaError as error:
+            refusals.append((group, error))
+    return stored

@@ -8,19 +8,31 @@ back as many records as there are offsets before it. It misses nothing, and may 
 """
 
 import asyncio
-from typing import Any
+import time
+from contextlib import closing
+from typing import Any, NamedTuple
 
-from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
 
-from ottla.client import Client, ConfigError, OttlaError
+from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError
 
 from ...tasks.ledger import read_positions
-from .source import KafkaSource, Places
-from .topics import ANSWER_S, config_of
+from .source import KafkaSource, Places, is_recreated
+from .topics import ANSWER_S, Partition, assignments, config_of, deferred, described, offsets_of
 
 TRIES = 5
 WAIT = "Stop all producers there, and wait until the copy has everything."
 Offsets = dict[tuple[str, int], int]
+
+
+class _Log(NamedTuple):
+    """The offsets of a partition in the Kafka cluster."""
+
+    start: int
+    stable: int
+    end: int
+    is_compacted: bool
 
 
 async def groups_of(source: KafkaSource) -> list[str]:
@@ -32,31 +44,39 @@ async def groups_of(source: KafkaSource) -> list[str]:
     return sorted(group.group_id for group in found.valid)
 
 
-async def translated(source: KafkaSource, client: Client, name: str, group: str) -> Offsets:
+async def translated(
+    source: KafkaSource,
+    client: Client,
+    name: str,
+    group: str,
+    *,
+    notes: list[str] | None = None,
+    compares: bool = False,
+) -> Offsets:
     """Return where a group of the Kafka cluster goes on here. ``name`` is that of the source's connector.
 
-    Raises ConfigError if the copy does not reach the group's place, or goes on all the time.
+    ``notes`` gets warnings for the user. With ``compares``, the group's next record must be equal in both clusters.
+    Raises ConfigError if the copy does not reach the group's place, or goes on all the time, and OttlaError.
     """
     admin = await source.admin()  # its answers come only while it lives
-    asked = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)], request_timeout=ANSWER_S)
-    answer = await asyncio.to_thread(next(iter(asked.values())).result)
-    for _ in range(TRIES):
-        places = await _places(client, name)
-        found: Offsets = {}
-        for each in answer.topic_partitions:
-            if each.offset < 0 or each.topic not in places:
-                continue
-            reached = places[each.topic].get(str(each.partition), 0)
-            if each.offset > reached:
-                at = f"{each.topic}-{each.partition}"
-                raise ConfigError(f"{group} is at offset {each.offset} of {at}, and the copy at {reached}.", hint=WAIT)
-            left = reached - each.offset
-            if "compact" not in (await config_of(admin, each.topic)).get("cleanup.policy", ""):
-                left = await asyncio.to_thread(_records_between, source, each, reached)
-            here = source.topic.replace("{topic}", each.topic)
-            found[here, each.partition] = await _before_end(client, here, each.partition, left)
-        if await _places(client, name) == places:
-            return found
+    try:
+        asked = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)], request_timeout=ANSWER_S)
+        answer = await asyncio.wrap_future(next(iter(asked.values())))
+        committed = {(each.topic, each.partition): each.offset for each in answer.topic_partitions if each.offset >= 0}
+        for _ in range(TRIES):
+            translation = _Translation(source, client, group, await _places(client, name), compares)
+            try:
+                found = await translation.offsets(admin, committed)
+            except ConfigError:
+                if await _is_still_at(client, name, translation.places, committed):
+                    raise
+            else:
+                if await _is_still_at(client, name, translation.places, committed):
+                    if notes is not None:
+                        notes += translation.notes
+                    return found
+    except KafkaException as error:
+        raise OttlaError(f"{source.servers} cannot be read: {error.args[0].str()}") from error
     raise ConfigError(f"{name} copies new records all the time.", hint=WAIT)
 
 
@@ -67,31 +87,104 @@ async def _places(client: Client, name: str) -> Places:
     return dict(positions[0][1])
 
 
-def _records_between(source: KafkaSource, begin: TopicPartition, end: int) -> int:
-    """Return the number of records in a part of a partition there."""
-    if begin.offset >= end:
-        return 0
-    consumer = source.reader()
-    try:
-        consumer.assign([TopicPartition(begin.topic, begin.partition, begin.offset)])
-        count, place = 0, begin.offset
-        while place < end:
-            messages: list[Any] = consumer.consume(10_000, 0.2)
-            for message in messages:
-                if message.error() is not None:
-                    raise ConfigError(f"{begin.topic}-{begin.partition}: {message.error().str()}")
-                count += message.offset() < end
-            place = max(place, consumer.position([begin])[0].offset)
-        return count
-    finally:
-        consumer.close()
+async def _is_still_at(client: Client, name: str, places: Places, committed: Offsets) -> bool:
+    now = await _places(client, name)
+    return all(now.get(topic) == places.get(topic) for topic, _ in committed)
 
 
-async def _before_end(client: Client, topic: str, partition: int, count: int) -> int:
-    """Return the offset of the ``count``-th last record here, or the end for 0."""
+class _Translation:
+    """Translates the offsets of one group, while the copy is at ``places``."""
+
+    def __init__(self, source: KafkaSource, client: Client, group: str, places: Places, compares: bool) -> None:
+        self._source, self._client, self._group, self._compares = source, client, group, compares
+        self.places = places
+        self.notes: list[str] = []
+
+    async def offsets(self, admin: AdminClient, committed: Offsets) -> Offsets:
+        """Return the offsets here for those that the group has committed there."""
+        names = {topic for topic, _ in committed if topic in self.places or self._source.matches(topic)}
+        topics, compacted = await described(admin, names), set()
+        for name, topic in topics.items():
+            if is_recreated(self.places.get(name, {}), topic):
+                raise ConfigError(f"{name} was recreated in Kafka, and the copy is of the old one.", hint=WAIT)
+            config, here = await config_of(admin, name), self._source.name_here(name)
+            if "compact" in config.get("cleanup.policy", ""):
+                compacted.add(name)
+            if later := deferred(config):
+                self.notes.append(f"When the source has stopped, run: ottla topic set {here} {assignments(later)}")
+        partitions = sorted(each for each in committed if each[0] in topics)
+        bounds = [await offsets_of(admin, partitions, which, ANSWER_S) for which in ("start", "stable", "end")]
+        found = {}
+        for partition in partitions:
+            name, number = partition
+            if not all(partition in each for each in bounds):
+                raise OttlaError(f"the leader of {name}-{number} in Kafka does not respond.")
+            start, stable, end = (each[partition] for each in bounds)
+            log = _Log(start, stable, end, name in compacted)
+            found[self._source.name_here(name), number] = await self._offset(partition, committed[partition], log)
+        return found
+
+    async def _offset(self, partition: Partition, committed: int, log: _Log) -> int:
+        (topic, number), group = partition, self._group
+        at, place = f"{topic}-{number}", self.places.get(topic, {}).get(str(number))
+        reached, offset = max(place or 0, log.start), min(max(committed, log.start), log.end)
+        if committed < log.start:
+            self.notes.append(f"{group} has not read the offsets {committed} to {log.start - 1} of {at}, now deleted.")
+        if place is not None and place < log.start:
+            self.notes.append(f"Kafka has deleted the offsets {place} to {log.start - 1} of {at} before the copy.")
+        if offset > log.stable:
+            raise ConfigError(f"{group} has read an open transaction of {at}.", hint=WAIT)
+        if reached > log.end:
+            raise ConfigError(f"{at} ends at offset {log.end} in Kafka, but was copied up to {reached}.")
+        _, missing = await asyncio.to_thread(_records_between, self._source, partition, reached, log.stable, 1)
+        if missing is not None and missing.offset() < offset:
+            raise ConfigError(f"{group} is at offset {committed} of {at}, and the copy at {reached}.", hint=WAIT)
+        if missing is not None or log.stable < log.end:
+            self.notes.append(f"{at} is copied only up to offset {reached} of {log.end}. Keep the source running.")
+        limit = 1 if log.is_compacted else None
+        left, first = await asyncio.to_thread(_records_between, self._source, partition, offset, reached, limit)
+        left = reached - first.offset() if left and log.is_compacted else left
+        found, record = await _before_end(self._client, self._source.name_here(topic), number, left)
+        is_compared = self._compares and left and not log.is_compacted
+        if is_compared and (record is None or (record.key, record.value) != (first.key(), first.value())):
+            raise ConfigError(
+                f"the copy of {at} differs from Kafka's records after offset {offset}, where {group} is.",
+                hint="It lacks records, or has those of another producer. Set the offset with: ottla group seek",
+            )
+        return found
+
+
+def _records_between(
+    source: KafkaSource, partition: Partition, begin: int, end: int, limit: int | None
+) -> tuple[int, Any]:
+    """Count the records in a part of a partition there, up to ``limit``. Also returns the first one, or None."""
+    count, first = 0, None
+    if begin >= end:
+        return count, first
+    with closing(source.reader()) as consumer:
+        consumer.assign([TopicPartition(*partition, begin)])
+        deadline_s = time.monotonic() + ANSWER_S
+        while time.monotonic() < deadline_s:
+            if (message := consumer.poll(0.2)) is None:
+                continue
+            if (error := message.error()) is not None and error.code() != KafkaError._PARTITION_EOF:
+                raise KafkaException(error)
+            if error is not None or (message.offset() or 0) >= end:
+                return count, first
+            count, first = count + 1, message if first is None else first
+            if count == limit:
+                return count, first
+            deadline_s = time.monotonic() + ANSWER_S
+    raise OttlaError("the leader of {}-{} in Kafka does not respond.".format(*partition))
+
+
+async def _before_end(
+    client: Client, topic: str, partition: int, count: int
+) -> tuple[int, ConsumerRecord[bytes, bytes] | None]:
+    """Return the ``count``-th last record here with its offset, or the end and None for 0."""
     async with client.consumer(topic, partitions=[partition]) as consumer:
         if count:
             await consumer.seek_to_last(count)
             async for record in consumer.read_to_end():
-                return record.offset
-        return (await consumer.end_offsets())[partition]
+                return record.offset, record
+        return (await consumer.end_offsets())[partition], None

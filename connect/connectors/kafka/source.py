@@ -1,33 +1,52 @@
 """The source for Apache Kafka: whole topics, partition by partition."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import aclosing
 from fnmatch import fnmatchcase
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from ottla.client import Client, ConfigError, OttlaError
 
 from ...connector import Source
-from ...model import Record
+from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
-from .topics import ANSWER_S, create_topic
+from .topics import ANSWER_S, NO_ID, Partition, Topic, create_topic, described, offsets_of
 
-RECORDS_AT_ONCE, WAIT_S = 2_000, 0.2
+log = logging.getLogger("ottla.connect")
+
+RECORDS_AT_ONCE, WAIT_S = 10_000, 0.05
+BUFFER_BYTES = 16 << 20
+"""The size of librdkafka's queue. A list of records has only what was in that queue."""
 REACH_S = 10.0
 LOOK_S = 30.0
-"""New topics and partitions are found after this time."""
-Places = dict[str, dict[str, int]]
-"""By topic and partition, the offset of the next record."""
+"""New topics and partitions, and leaders that do not respond, are found after this time."""
+Places = dict[str, dict[str, Any]]
+"""By topic, the offset of the next record of each partition, and the topic's id under ``ID``.
+
+A topic with an id lacks only partitions that were added later. Positions of earlier releases have no id, and lack the
+partitions of which no record was copied.
+"""
+ID = "id"
+STALE = (
+    KafkaError._AUTO_OFFSET_RESET,
+    KafkaError._UNKNOWN_PARTITION,
+    KafkaError._UNKNOWN_TOPIC,
+    KafkaError.UNKNOWN_TOPIC_OR_PART,
+    KafkaError.UNKNOWN_TOPIC_ID,
+)
+"""The errors of a consumer whose topic or records were deleted. The checks before a new assignment explain them."""
 
 
 class KafkaSource(Source):
     """Copies topics of a Kafka cluster, each partition into the same one. Keys, headers and timestamps stay.
 
     Missing topics are created with the partitions and settings that they have there. Transactions that were aborted
-    there are left out. ``ottla connect cutover`` moves consumer groups.
+    there are left out. It stops at a record that it cannot copy. ``ottla connect cutover`` moves consumer groups.
     """
 
     servers: str
@@ -40,7 +59,11 @@ class KafkaSource(Source):
     """Settings of librdkafka, such as ``security.protocol=SASL_SSL`` and ``sasl.username=mirror``."""
     password: Secret = Secret("")
     """The password for SASL."""
+    skip_deleted: bool = False
+    """Whether to go on, with a warning, if Kafka has deleted records before they were copied. Otherwise it stops."""
     _client: Client | None = None
+
+    errors_tolerance = "none"
 
     def attach(self, client: Client) -> None:
         """See Connector.attach."""
@@ -63,9 +86,11 @@ class KafkaSource(Source):
             "enable.auto.commit": False,
             "auto.offset.reset": "error",  # records that are gone are no silent gap
             "isolation.level": "read_committed",
+            "enable.partition.eof": True,
         }
+        defaults = {"queued.max.messages.kbytes": BUFFER_BYTES // 1024, "fetch.queue.backoff.ms": 10}
         try:
-            return Consumer(self.settings() | more)
+            return Consumer(defaults | self.settings() | more)
         except KafkaException as error:
             raise ConfigError(f"librdkafka refuses the options: {error.args[0].str()}") from None
 
@@ -80,77 +105,165 @@ class KafkaSource(Source):
 
     async def open(self) -> None:
         """See Connector.open."""
-        self._consumer = self.reader()
+        await asyncio.to_thread(self.reader().close)  # checks the options
         self._admin = await self.admin()
-        self._look_s = 0.0  # when to look for new partitions
 
-    async def close(self) -> None:
-        """See Connector.close."""
-        if hasattr(self, "_consumer"):
-            await asyncio.to_thread(self._consumer.close)
+    async def read(self, unit: Any, position: Any) -> AsyncGenerator[Items, None]:
+        """See Source.read. It ends only if a topic or records were deleted, and begins again with a new consumer."""
+        consumer = self.reader()
+        try:
+            async with aclosing(_Reading(self, self._admin, self._client, consumer, position or {}).items()) as items:
+                async for item in items:
+                    yield item
+        except KafkaException as error:
+            raise OttlaError(f"{self.servers} cannot be read: {error.args[0].str()}") from error
+        finally:
+            await asyncio.to_thread(consumer.close)
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[list[Record]]:
-        """See Source.read."""
-        loop = asyncio.get_running_loop()
-        places: Places = position or {}
-        while True:
-            if loop.time() >= self._look_s:
-                await self._assign(places)
-                self._look_s = loop.time() + LOOK_S
-            messages = await asyncio.to_thread(self._consumer.consume, RECORDS_AT_ONCE, WAIT_S)
-            if not messages:
-                return
-            records = [self._record(message) for message in messages]
-            records[-1].position = places = _after(messages, places)
-            yield records
+    async def sample(self, unit: Any) -> AsyncIterator[Items]:
+        """See Source.sample."""
+        async with aclosing(self.read(unit, None)) as items:
+            async for item in items:
+                if isinstance(item, CaughtUp) or (isinstance(item, Waiting) and item.reason):
+                    return
+                yield item
 
-    def _record(self, message: Any) -> Record:
-        if (error := message.error()) is not None:
-            if error.code() == KafkaError._AUTO_OFFSET_RESET:
-                raise ConfigError(
-                    f"Kafka has deleted records of {message.topic()}-{message.partition()} that were not read yet.",
-                    hint="Copy the topics again: ottla connect offsets NAME --reset",
-                )
-            raise KafkaException(error)
-        kind, time_ms = message.timestamp()
-        return Record(
-            self.topic.replace("{topic}", message.topic()),
-            message.value(),
-            message.key(),
-            tuple(message.headers() or ()),
-            time_ms if kind else None,
-            partition=message.partition(),
-        )
+    def matches(self, topic: str) -> bool:
+        """Return whether a topic of the Kafka cluster is to be copied."""
+        return not topic.startswith("__") and any(fnmatchcase(topic, pattern) for pattern in self.patterns)
 
-    async def _assign(self, places: Places) -> None:
-        """Read all partitions of the topics that match, each from its place, and create the topics here."""
-        found = await asyncio.to_thread(self.partitions)
-        known = {(each.topic, each.partition) for each in self._consumer.assignment()}
-        if known == {(topic, number) for topic, count in found.items() for number in range(count)}:
-            return
-        for topic, count in found.items():
-            if self._client is not None:
-                await create_topic(self._client, self.topic.replace("{topic}", topic), count, self._admin, topic)
-        self._consumer.assign(
-            [
-                TopicPartition(topic, number, places.get(topic, {}).get(str(number), OFFSET_BEGINNING))
-                for topic, count in found.items()
-                for number in range(count)
-            ]
-        )
+    def name_here(self, topic: str) -> str:
+        """Return the name of a topic's copy."""
+        return self.topic.replace("{topic}", topic)
 
     def partitions(self) -> Mapping[str, int]:
         """Return the topics that match, with their numbers of partitions."""
-        return {
-            name: len(about.partitions)
-            for name, about in self._consumer.list_topics(timeout=ANSWER_S).topics.items()
-            if not name.startswith("__") and any(fnmatchcase(name, pattern) for pattern in self.patterns)
-        }
+        topics = self._admin.list_topics(timeout=ANSWER_S).topics
+        return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
 
 
-def _after(messages: list[Any], places: Places) -> Places:
-    """Return the places after these messages. Those before stay as they are, because a position may refer to them."""
-    last: dict[str, dict[str, int]] = {}
-    for message in messages:
-        last.setdefault(message.topic(), {})[str(message.partition())] = message.offset() + 1
-    return {**places, **{topic: places.get(topic, {}) | ends for topic, ends in last.items()}}
+def is_recreated(place: Mapping[str, Any], topic: Topic) -> bool:
+    """Return whether the offsets in a topic's place are those of an earlier topic with its name."""
+    return topic.id != NO_ID and place.get(ID, NO_ID) not in (NO_ID, topic.id)
+
+
+class _Reading:
+    """One consumer's reading of all topics, from a position on."""
+
+    def __init__(
+        self, source: KafkaSource, admin: AdminClient, client: Client | None, consumer: Consumer, places: Places
+    ) -> None:
+        self._source, self._admin, self._client, self._consumer = source, admin, client, consumer
+        self._places = places  # is replaced and never changed, because positions refer to it
+        self._assigned: dict[str, int] = {}  # the number of partitions of each topic
+        self._behind: set[Partition] = set()
+        self._waits_for = ""
+
+    async def items(self) -> AsyncGenerator[Items, None]:
+        """Yield records and positions until the assignment is stale."""
+        loop = asyncio.get_running_loop()
+        look_s, yielded, state = 0.0, self._places, None
+        while True:
+            if loop.time() >= look_s:
+                if not await self._look():
+                    break
+                look_s = loop.time() + LOOK_S
+            messages = self._consumer.consume(RECORDS_AT_ONCE, 0)
+            if (records := await self._records(messages)) is None:
+                break
+            if records:
+                records[-1].position, state = self._places, None
+                yield records
+            elif self._places != yielded:
+                state = None
+                yield Position(self._places)
+            yielded = self._places
+            now = Waiting(self._waits_for) if self._waits_for or self._behind else CaughtUp()
+            if now != state:
+                yield (state := now)
+            await asyncio.sleep(WAIT_S if len(messages) < RECORDS_AT_ONCE else 0)
+        yield Waiting("the metadata of a topic that has changed")
+
+    async def _records(self, messages: list[Any]) -> list[Record] | None:
+        """Return the records among messages, and advance the places. Returns None if the assignment is stale."""
+        records, ends, at_end = [], {}, {}
+        names = {topic: self._source.name_here(topic) for topic in self._assigned} if messages else {}
+        for message in messages:
+            partition = topic, number = message.topic(), message.partition()
+            if (error := message.error()) is None:
+                kind, time_ms = message.timestamp()
+                headers, time_ms = tuple(message.headers() or ()), time_ms if kind else None
+                records.append(Record(names[topic], message.value(), message.key(), headers, time_ms, None, number))
+                ends[partition], at_end[partition] = message.offset() + 1, False
+            elif error.code() == KafkaError._PARTITION_EOF:  # which is behind transaction markers, too
+                ends[partition], at_end[partition] = message.offset(), True
+            elif error.code() in STALE:
+                return None
+            else:
+                raise KafkaException(error)
+        # Messages have no topic id. If a topic still has its id now, they are not those of a recreated one.
+        read = {topic for topic, _ in ends}
+        if not self._are_unchanged(read, await described(self._admin, read)):
+            return None
+        self._places = self._places | {topic: dict(self._places[topic]) for topic in read}
+        for (topic, number), end in ends.items():
+            self._places[topic][str(number)] = max(end, self._places[topic][str(number)])
+        self._behind = {each for each in self._behind | at_end.keys() if not at_end.get(each)}
+        return records
+
+    def _are_unchanged(self, names: set[str], topics: dict[str, Topic]) -> bool:
+        for name in names - topics.keys():
+            log.warning("%s was deleted in Kafka; records after %s are not copied", name, self._places[name])
+        return all(name in topics and not is_recreated(self._places[name], topics[name]) for name in names)
+
+    async def _look(self) -> bool:
+        """Assign new partitions, and ask all leaders for their offsets. Returns False if the assignment is stale."""
+        names = await asyncio.to_thread(self._source.partitions)
+        topics = await described(self._admin, names.keys() | self._assigned.keys())
+        if not self._are_unchanged(set(self._assigned), topics):
+            return False
+        every = {(name, number) for name, topic in topics.items() for number in range(topic.partitions)}
+        online = {(name, number) for name, number in every if number not in topics[name].offline}
+        new = {(name, number) for name, number in online if number >= self._assigned.get(name, 0)}
+        starts = await offsets_of(self._admin, new, "start", REACH_S)
+        ends = await offsets_of(self._admin, online, "end", REACH_S)
+        silent = (every - ends.keys()) | (new - starts.keys())
+        for name, topic in topics.items():
+            added = {number: (name, number) for number in range(self._assigned.get(name, 0), topic.partitions)}
+            if added and silent.isdisjoint(added.values()):
+                await self._assign(name, topic, {number: range(starts[at], ends[at]) for number, at in added.items()})
+        self._waits_for = "the leader of {}-{}".format(*min(silent)) if silent else ""
+        if not topics:
+            self._waits_for = "a topic that matches the patterns"
+        return True
+
+    async def _assign(self, name: str, topic: Topic, logs: dict[int, range]) -> None:
+        """Read further partitions of a topic, whose logs have these offsets, and create them here."""
+        place = self._places.get(name, {})
+        if is_recreated(place, topic):
+            log.warning("%s was recreated in Kafka, and is copied from its start; the old one was at %s", name, place)
+            place = {ID: topic.id}
+        offsets = {number: self._first_offset(name, number, place, logs[number]) for number in logs}
+        if self._client is not None:
+            await create_topic(self._client, self._source.name_here(name), topic.partitions, self._admin, name)
+        self._consumer.incremental_assign([TopicPartition(name, *each) for each in offsets.items()])
+        place = place | {str(number): offset for number, offset in offsets.items()} | {ID: topic.id}
+        self._places = self._places | {name: place}
+        self._assigned[name] = topic.partitions
+        self._behind |= {(name, number) for number in logs}
+
+    def _first_offset(self, name: str, number: int, place: dict[str, Any], offsets: range) -> int:
+        """Return where to read a partition. Raises ConfigError if its log does not have that offset."""
+        offset: int = place.get(str(number), 0 if ID in place else offsets.start)
+        again = f"copy all topics again: ottla connect offsets {self._source.connector_name or 'NAME'} --reset"
+        if offset > offsets.stop:
+            raise ConfigError(
+                f"{name}-{number} ends at offset {offsets.stop} in Kafka, but was copied up to {offset}.",
+                hint=f"It was truncated or recreated. Delete the copies, and {again}",
+            )
+        if offset < offsets.start:
+            gap = f"Kafka has deleted the offsets {offset} to {offsets.start - 1} of {name}-{number} before the copy"
+            if not self._source.skip_deleted:
+                raise ConfigError(f"{gap}.", hint=f"Set skip_deleted = true to go on without them, or {again}")
+            log.warning("%s; they are skipped", gap)
+        return max(offset, offsets.start)

@@ -1,10 +1,12 @@
-"""Creates topics as they are in a Kafka cluster."""
+"""Describes the topics of a Kafka cluster, and creates topics like them."""
 
 import asyncio
 import logging
-from typing import Any
+import re
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
-from confluent_kafka import admin
+from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition, admin
 
 from ottla.client import Client, OttlaError, TopicExists
 
@@ -12,31 +14,124 @@ exports: Any = admin  # it does not declare all that it exports
 log = logging.getLogger("ottla.connect")
 
 ANSWER_S = 30.0
+NO_ID = "A" * 22
+"""The id of every topic of a broker that has no topic ids."""
+INHERITED = (
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+)
+"""These settings decide which records a topic accepts and keeps, so they are copied even if they are the broker's."""
+TIMESTAMP_TYPE = "message.timestamp.type"
+AGE_LIMITS = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")
+NO_LIMIT = str(2**63 - 1)
+Partition = tuple[str, int]
+
+
+class Topic(NamedTuple):
+    """A topic of the Kafka cluster."""
+
+    id: str
+    partitions: int
+    offline: frozenset[int]  # the partitions without a leader
+
+
+async def described(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str, Topic]:
+    """Return those of the topics that exist. Raises KafkaException."""
+    if not (wanted := list(names)):
+        return {}
+    found = {}
+    for name, answer in (await _all(kafka.describe_topics(TopicCollection(wanted), request_timeout=ANSWER_S))).items():
+        if not isinstance(answer, KafkaException):
+            offline = frozenset(each.id for each in answer.partitions if each.leader is None or each.leader.id < 0)
+            found[name] = Topic(str(answer.topic_id), len(answer.partitions), offline)
+        elif answer.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
+            raise answer
+    return found
+
+
+async def offsets_of(
+    kafka: admin.AdminClient, partitions: Iterable[Partition], which: str, timeout_s: float
+) -> dict[Partition, int]:
+    """Return the ``start``, ``stable`` or ``end`` offset of the partitions whose leaders respond."""
+    spec = exports.OffsetSpec.earliest() if which == "start" else exports.OffsetSpec.latest()
+    if not (asked := {TopicPartition(*each): spec for each in partitions}):
+        return {}
+    isolation = IsolationLevel.READ_COMMITTED if which == "stable" else IsolationLevel.READ_UNCOMMITTED
+    answers = await _all(kafka.list_offsets(asked, isolation_level=isolation, request_timeout=timeout_s))
+    return {
+        (each.topic, each.partition): answer.offset
+        for each, answer in answers.items()
+        if not isinstance(answer, KafkaException) and answer.offset >= 0
+    }
+
+
+async def _all(futures: dict[Any, Any]) -> dict[Any, Any]:
+    """Return the result of each future, or its KafkaException."""
+    answers = await asyncio.gather(*map(asyncio.wrap_future, futures.values()), return_exceptions=True)
+    for answer in answers:
+        if isinstance(answer, BaseException) and not isinstance(answer, KafkaException):
+            raise answer
+    return dict(zip(futures, answers, strict=True))
 
 
 async def config_of(kafka: admin.AdminClient, topic: str) -> dict[str, str]:
-    """Return the settings that a topic of the Kafka cluster has of its own."""
+    """Return a topic's own settings, and the effective values of ``INHERITED`` and of the timestamp type."""
     asked = kafka.describe_configs(
         [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, topic)], request_timeout=ANSWER_S
     )
-    found = await asyncio.to_thread(next(iter(asked.values())).result)
+    found = await asyncio.wrap_future(next(iter(asked.values())))
     own = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value
-    return {each.name: each.value for each in found.values() if each.source == own and each.value is not None}
+    return {
+        each.name: each.value
+        for each in found.values()
+        if each.value is not None and (each.source == own or each.name in (*INHERITED, TIMESTAMP_TYPE))
+    }
+
+
+def deferred(config: dict[str, str]) -> dict[str, str]:
+    """Return the settings that would replace or refuse the timestamps of copied records. They fit after a cutover."""
+    found = {name: config[name] for name in AGE_LIMITS if config.get(name, NO_LIMIT) != NO_LIMIT}
+    return found | ({TIMESTAMP_TYPE: "LogAppendTime"} if config.get(TIMESTAMP_TYPE) == "LogAppendTime" else {})
+
+
+def assignments(config: dict[str, str]) -> str:
+    """Return settings as the arguments of `ottla topic set`."""
+    return " ".join(f"{name}={value}" for name, value in config.items())
 
 
 async def create_topic(client: Client, name: str, partitions: int, kafka: admin.AdminClient, original: str) -> None:
     """Create a topic like another one, or give an existing one as many partitions."""
     config = await config_of(kafka, original)
+    later = deferred(config)
+    config = {key: value for key, value in config.items() if key not in later} | {TIMESTAMP_TYPE: "CreateTime"}
     while True:
         try:
             await client.admin.create_topic(name, partitions=partitions, config=config)
-            return
         except TopicExists:
-            if len((await client.admin.describe_topic(name)).partitions) < partitions:
-                await client.admin.grow_topic(name, partitions)
+            await _adopt(client, name, partitions, config)
             return
         except OttlaError as error:
-            unknown = next((key for key in config if key in str(error)), None)
+            unknown = next((word for word in re.findall(r"\w+(?:\.\w+)+", str(error)) if word in config), None)
             if unknown is None:
                 raise
             log.warning("%s is created without %s=%s: %s", name, unknown, config.pop(unknown), error)
+        else:
+            if later:
+                log.warning("%s is created without %s, so that records keep their timestamps", name, assignments(later))
+            return
+
+
+async def _adopt(client: Client, name: str, partitions: int, config: dict[str, str]) -> None:
+    """Grow a topic that exists. Its settings may be an operator's, so differences are only logged."""
+    if len((await client.admin.describe_topic(name)).partitions) < partitions:
+        await client.admin.grow_topic(name, partitions)
+    here = {entry.name: entry.value for entry in await client.admin.topic_config(name)}
+    compared = (key for key in (*INHERITED, TIMESTAMP_TYPE) if key in config and key in here)
+    if different := {key: config[key] for key in compared if here[key] != config[key]}:
+        log.warning("%s is no exact copy without: ottla topic set %s %s", name, name, assignments(different))
