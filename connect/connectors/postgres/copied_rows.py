@@ -4,15 +4,19 @@ The values of records are joined as they are, because numbers, booleans and text
 and in CSV. So neither side decodes them as JSON, which would take most of the time.
 """
 
-from collections import deque
+import hashlib
+import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
 import psycopg
-from psycopg import sql
 
-from ...model import Batch
+from ..tables.column_types import JSONS, TIMES, can_round, holds, parse_type
+from ..tables.destination import Column, Name, Table, quoted
+from ..tables.records import Run, Shape, decode_row
 
 AT_ONCE = 1_000
 """The server inserts so many rows while the next ones are prepared."""
@@ -21,15 +25,6 @@ PAUSE = 20
 UNLIKE_CSV = b"\\", b"{", b"["
 END = b"\n\\."
 """Some servers take a line of this kind for the end of the data, even within quotes."""
-JSONB = 3802
-COLUMNS = """
-    SELECT a.attname, a.atttypid FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
-    JOIN pg_type t ON t.oid = a.atttypid
-    WHERE c.oid = to_regclass(%s) AND NOT c.relhasrules AND NOT c.relrowsecurity
-    AND a.attnum > 0 AND a.attgenerated = '' AND a.attidentity <> 'a'
-    AND t.typtype NOT IN ('c', 'd', 'p') AND t.typcategory <> 'A' AND t.typname <> 'json'
-"""
-"""The columns for which COPY does the same as an upsert."""
 
 
 class Unusual(Exception):
@@ -42,6 +37,7 @@ class Rows(NamedTuple):
     gone: list[bytes]
     values: list[bytes]
     fields: tuple[str, ...]
+    is_typed: bool = False
 
 
 class CopiedRows:
@@ -50,13 +46,8 @@ class CopiedRows:
     ``are_new`` is set unless a row has existed already. Then the next ones may, too.
     """
 
-    def __init__(self, database: psycopg.AsyncConnection[Any], table: sql.Identifier, kinds: dict[str, int]) -> None:
-        """``kinds`` has what ``COLUMNS`` finds."""
+    def __init__(self, database: psycopg.AsyncConnection[Any]) -> None:
         self._database = database
-        self._table = table
-        self._kinds = kinds
-        self._decoders: dict[tuple[str, ...], Callable[[bytes], Any]] = {}
-        self._staged: dict[tuple[str, ...], sql.Identifier] = {}
         self._pause = self._exist = 0
 
     @property
@@ -72,75 +63,134 @@ class CopiedRows:
         """Learn that the server does not take the rows in this way."""
         self._pause = PAUSE
 
-    def rows_of(self, batch: Batch) -> Rows | None:
-        """Return what a batch does, or None if it must be written in another way."""
+    def rows_of(self, table: Table, runs: Sequence[Run]) -> Rows | None:
+        """Return what records of one topic and shape do, or None if they must be written in another way."""
         if self._pause:
             self._pause -= 1
             return None
         self._exist = max(0, self._exist - 1)
-        keys: list[Any] = [key for columns in batch.columns for key in columns.keys]
-        given: list[Any] = [value for columns in batch.columns for value in columns.values]
+        shape = runs[0].shape
+        if not _is_plain(table, shape):
+            return None
+        keys: list[Any] = [key for run in runs for key in run.records.keys]
+        given: list[Any] = [value for run in runs for value in run.records.values]
         values = _present(given)
         gone = [key for key, value in zip(keys, given, strict=True) if value is None] if None in given else []
-        is_keyed = None not in keys and len({columns.topic for columns in batch.columns}) == 1
         is_changed_twice = len(set(keys)) < len(keys) != keys.count(None)
-        if (gone or is_changed_twice) and not is_keyed:
+        if (gone or is_changed_twice) and None in keys:
             return None
         if not values:
             return Rows(gone, [], ())
         try:
-            fields = tuple(msgspec.json.decode(values[0], type=dict[str, msgspec.Raw]))
+            fields = tuple(decode_row(values[0]))
+            if not _can_copy(table, shape, fields):
+                return None
             if is_changed_twice:
-                deque(map(self._decoder(fields), values), 0)  # raises an error if a record lacks a field
+                key_of = attrgetter(*(f"f{fields.index(name)}" for name in table.primary_key))
+                row_keys = map(msgspec.json.encode, map(key_of, map(_decoder(fields), values)))  # checks all fields
+                written = [key for key, value in zip(keys, given, strict=True) if value is not None]
+                if len(set(zip(written, row_keys, strict=True))) > len(set(written)):  # one key for several rows
+                    return None
                 values = _present(list(dict(zip(keys, given, strict=True)).values()))
-        except msgspec.MsgspecError:
+        except (msgspec.MsgspecError, ValueError):
             return None
-        return Rows(gone, values, fields) if fields and set(fields) <= self._kinds.keys() else None
+        return Rows(gone, values, fields, bool(shape.types))
 
-    def _decoder(self, fields: tuple[str, ...]) -> Callable[[bytes], Any]:
-        """Return a function that splits a JSON object with exactly these fields."""
-        if fields not in self._decoders:
-            names = {f"f{number}": field for number, field in enumerate(fields)}
-            types = [(name, msgspec.Raw) for name in names]
-            row = msgspec.defstruct("Row", types, rename=names, forbid_unknown_fields=True)
-            self._decoders[fields] = msgspec.json.Decoder(row).decode
-        return self._decoders[fields]
-
-    async def copy(self, rows: Rows, into: sql.Identifier) -> None:
-        """Insert rows into a table. Raises Unusual, and UniqueViolation if one exists already."""
-        command = sql.SQL("COPY {} ({}) FROM STDIN (FORMAT csv, NULL 'null', ENCODING 'UTF8')")
-        names = sql.SQL(", ").join(map(sql.Identifier, rows.fields))
-        async with self._database.cursor().copy(command.format(into, names)) as data:
+    async def insert(self, table: Table, rows: Rows, into: str = "") -> None:
+        """Insert rows. Raises Unusual, and UniqueViolation if one exists already."""
+        names = ", ".join(map(quoted, rows.fields))
+        command = (
+            f"COPY {into or qualified(table.name)} ({names}) FROM STDIN (FORMAT csv, NULL 'null', ENCODING 'UTF8')"
+        )
+        columns = [table.columns[field] for field in rows.fields]
+        async with self._database.cursor().copy(command.encode()) as data:
             for begin in range(0, len(rows.values), AT_ONCE):
-                await data.write(self._lines(rows.values[begin : begin + AT_ONCE], rows.fields))
+                await data.write(_lines(rows.values[begin : begin + AT_ONCE], columns, rows.is_typed))
 
-    async def stage(self, rows: Rows) -> sql.Identifier:
-        """Copy rows into a temporary table, which is empty again after the transaction, and return its name."""
-        staged = self._staged.get(rows.fields)
-        if staged is None:
-            staged = sql.Identifier(f"ottla_{len(self._staged)}")
-            command = "CREATE TEMP TABLE {} ON COMMIT DELETE ROWS AS SELECT {} FROM {} WITH NO DATA"
-            names = sql.SQL(", ").join(map(sql.Identifier, rows.fields))
-            await self._database.execute(sql.SQL(command).format(staged, names, self._table))
-        await self.copy(rows, staged)
-        return staged
+    async def upsert(self, table: Table, rows: Rows) -> None:
+        """Insert or update rows through a temporary table. Raises Unusual."""
+        columns = ", ".join(f"{quoted(field)} {table.columns[field].type}" for field in rows.fields)
+        staged = f"pg_temp.ottla_{hashlib.blake2b(columns.encode(), digest_size=12).hexdigest()}"
+        await self._database.execute(f"CREATE TABLE IF NOT EXISTS {staged} ({columns})".encode(), prepare=False)
+        await self.insert(table, rows, staged)
+        statement = upsert(table, rows.fields, f"SELECT * FROM {staged}", table.primary_key)
+        await self._database.execute(f"{statement}; TRUNCATE {staged}".encode(), prepare=False)
 
-    def keep_stage(self, rows: Rows, staged: sql.Identifier) -> None:
-        """Note that the transaction which has created a temporary table is committed."""
-        self._staged[rows.fields] = staged
 
-    def _lines(self, values: Sequence[Any], fields: tuple[str, ...]) -> bytes:
-        are_jsonb = [self._kinds[field] == JSONB for field in fields]
-        try:
-            rows = list(map(msgspec.structs.astuple, map(self._decoder(fields), values)))
-        except msgspec.MsgspecError as error:  # no JSON, or other fields
-            raise Unusual from error
+def qualified(name: Name) -> str:
+    """Return the name of a table for SQL."""
+    return f"{quoted(name.schema)}.{quoted(name.table)}"
+
+
+def upsert(table: Table, names: Sequence[str], select: str, key: Sequence[str]) -> str:
+    """Return a statement that inserts the rows of a query, or with a key updates them. Other columns stay."""
+    insert = f"INSERT INTO {qualified(table.name)} AS t ({', '.join(map(quoted, names))}) OVERRIDING SYSTEM VALUE"
+    updated = [quoted(name) for name in names if name not in key and not table.columns[name].is_identity]
+    action = "UPDATE SET " + ", ".join(f"{name} = EXCLUDED.{name}" for name in updated) if updated else "NOTHING"
+    return f"{insert} {select}" + (f" ON CONFLICT ({', '.join(map(quoted, key))}) DO {action}" if key else "")
+
+
+def _is_plain(table: Table, shape: Shape) -> bool:
+    """Whether records of this shape mean no more than their JSON, and the primary key alone finds their rows."""
+    is_exact = shape.table is not None and any(table.columns[name].is_ambiguous for name in table.primary_key)
+    has_more = shape.nulls or shape.blobs or shape.is_obsolete or is_exact
+    return not has_more and frozenset(table.primary_key) in table.arbiters
+
+
+def _can_copy(table: Table, shape: Shape, fields: tuple[str, ...]) -> bool:
+    if not {*table.primary_key, *(table.columns.keys() & shape.types)} <= set(fields) <= table.columns.keys():
+        return False
+    for column in map(table.columns.__getitem__, fields):
+        if not column.allows_copy or (column.is_identity and column.name not in table.primary_key):
+            return False
+        kind, declared = parse_type(column.type), shape.types.get(column.name, "")
+        if shape.dialect == "sqlite":
+            if kind is None or can_round(kind) or kind.name in ("bytea", "jsonb"):
+                return False
+        elif declared and declared != column.type:
+            source = parse_type(declared)
+            if declared in JSONS or (kind is not None and can_round(kind) and not (source and holds(kind, source))):
+                return False
+    return True
+
+
+@lru_cache(maxsize=256)
+def _decoder(fields: tuple[str, ...]) -> Callable[[bytes], Any]:
+    """Return a function that splits a JSON object with exactly these fields."""
+    names = {f"f{number}": field for number, field in enumerate(fields)}
+    if any(re.search(r'["\\\x00-\x1f]', field) for field in fields):  # msgspec allows no such name in a Struct
+        raise ValueError(fields)
+    row = msgspec.defstruct("Row", [(name, msgspec.Raw) for name in names], rename=names, forbid_unknown_fields=True)
+    return msgspec.json.Decoder(row).decode
+
+
+@lru_cache(maxsize=256)
+def _rounded(declared: str) -> re.Pattern[bytes] | None:
+    """Return a pattern that finds at least the values which a column of this type would round."""
+    kind = parse_type(declared)
+    if kind is not None and kind.name == "date":
+        return re.compile(b":")
+    if kind is None or kind.size is None or kind.name not in ("numeric", *TIMES):
+        return None
+    digits = kind.scale if kind.name == "numeric" else kind.size
+    return re.compile(rb"\.[0-9]{%d}0*[1-9]|[eE]" % digits if digits >= 0 else rb"[1-9]")
+
+
+def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> bytes:
+    are_jsonb = [column.type == "jsonb" for column in columns]
+    try:
+        rows = list(map(msgspec.structs.astuple, map(_decoder(tuple(column.name for column in columns)), values)))
+        for place, column in enumerate(() if is_typed else columns):
+            if (pattern := _rounded(column.type)) and pattern.search(b",".join([row[place] for row in rows])):
+                raise Unusual
         lines = _joined(rows)
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):
             lines = _joined(map(_cell, row, are_jsonb) for row in rows)
             if END in lines:
                 raise Unusual
-        return lines
+    except (msgspec.MsgspecError, ValueError) as error:  # no JSON, or other fields
+        raise Unusual from error
+    return lines
 
 
 def _present(values: list[Any]) -> list[Any]:

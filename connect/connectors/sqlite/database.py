@@ -5,6 +5,8 @@ from pathlib import Path
 
 from ottla.client import ConfigError
 
+from ..tables.destination import quoted
+
 WAIT_S = 30.0
 """How long a statement waits while another program writes."""
 
@@ -29,11 +31,6 @@ def open_database(file: str, *, writes: bool) -> sqlite3.Connection:
             raise ConfigError(f"{file} is no database of SQLite.") from error
         raise
     return database
-
-
-def quoted(name: str) -> str:
-    """Return a name for SQL."""
-    return '"' + name.replace('"', '""') + '"'
 
 
 def columns_of(database: sqlite3.Connection, table: str) -> dict[str, int]:

@@ -14,7 +14,8 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import Record
 from ..rows import key_of
-from .database import columns_of, open_database, primary_key, quoted
+from ..tables.destination import quoted
+from .database import columns_of, open_database, primary_key
 
 ROWS_AT_ONCE = 1_000
 SAME_MAX = 10_000

@@ -1,0 +1,392 @@
+"""The tables of a PostgreSQL database as the destination of a sink.
+
+A cell is JSON. The rows of a statement are one JSON list, which ``json_to_recordset`` reads with the base types of
+the columns. Assigning them to the columns then checks lengths and domains, where a cast would cut a value.
+"""
+
+import hashlib
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+
+import msgspec
+import psycopg
+
+from ...model import DestinationError
+from ..tables.column_types import JSONS, can_round, holds, is_rounded, parse_type, postgres_type, widened
+from ..tables.destination import (
+    Cells,
+    Change,
+    Column,
+    ConflictError,
+    Converter,
+    Name,
+    RefusedError,
+    RoundedError,
+    Table,
+    TableError,
+    quoted,
+)
+from ..tables.records import Run, Shape, text_of
+from .copied_rows import CopiedRows, Unusual, qualified, upsert
+
+NAME_BYTES = 63
+ROWS = "\0"
+"""Stands for the argument of a statement. No name has this character, whereas one may have ``%s``."""
+TABLE = """
+    SELECT c.oid::bigint, EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid),
+        (SELECT json_agg(json_build_array(i.indisprimary, i.indimmediate AND i.indisvalid AND i.indpred IS NULL
+            AND i.indexprs IS NULL, (i.indkey::int2[])[:i.indnkeyatts - 1]))
+         FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique),
+        (SELECT json_agg(json_build_array(a.attnum, a.attname, format_type(b.oid, b.modifier), a.attnotnull,
+            a.atthasdef OR a.attidentity <> '', a.attgenerated <> '', format_type(b.oid, -1), a.attidentity = 'a',
+            NOT c.relhasrules AND NOT c.relrowsecurity AND a.attgenerated = '' AND b.oid = a.atttypid
+                AND b.typtype NOT IN ('c', 'p') AND b.typcategory <> 'A' AND b.typname <> 'json',
+            b.typname IN ('citext', 'jsonb', 'interval', 'float4', 'float8')
+                OR b.typname = 'numeric' AND b.modifier < 0
+                OR EXISTS (SELECT FROM pg_collation WHERE oid = a.attcollation AND NOT collisdeterministic)
+            ) ORDER BY a.attnum)
+         FROM pg_attribute a, LATERAL (
+            WITH RECURSIVE types(oid, modifier) AS (
+                SELECT a.atttypid, a.atttypmod
+                UNION ALL
+                SELECT t.typbasetype, t.typtypmod FROM types JOIN pg_type t USING (oid) WHERE t.typtype = 'd')
+            SELECT oid, modifier, typname, typtype, typcategory FROM types JOIN pg_type USING (oid) WHERE typtype <> 'd'
+         ) b WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped)
+    FROM pg_class c WHERE c.oid = to_regclass(%s)
+"""
+HINTS = {
+    "42501": "Grant the right to the user of url.",
+    "25006": "Let url name the primary, and a user whose transactions may write.",
+    "23514": "Create a partition for the row.",
+}
+
+
+class PostgresTables:
+    """See Database. ``copied`` is the fast path."""
+
+    dialect = "postgresql"
+
+    def __init__(self, connection: psycopg.AsyncConnection[Any]) -> None:
+        self._connection = connection
+        self._depth = 0
+        self.copied = CopiedRows(connection)
+
+    @contextmanager
+    def _errors(self, *, of_rows: bool = False) -> Iterator[None]:
+        """Translate the server's errors. Only those of statements that write rows can be a record's fault."""
+        try:
+            yield
+        except psycopg.Error as error:
+            state, why = error.sqlstate or "", error.diag.message_primary or str(error)
+            if of_rows and state in ("23505", "23503", "23001", "23P01", "21000"):
+                raise ConflictError(why) from error
+            has_no_partition = state == "23514" and not error.diag.constraint_name
+            if of_rows and state[:2] in ("22", "23", "54") and not has_no_partition:
+                null_in = error.diag.column_name or "" if state == "23502" else ""
+                raise RefusedError(why, null_in=null_in, is_type=state[:2] == "22") from error
+            if isinstance(error, psycopg.OperationalError) and state[:2] != "53":  # such as a deadlock
+                raise (ConnectionResetError if self._connection.closed else ConnectionError)(str(error)) from error
+            if of_rows and state[:2] == "P0":  # a trigger, which may refuse this row or all of them
+                raise
+            raise TableError(f"PostgreSQL refuses the write: {why}.", hint=HINTS.get(state, "")) from error
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        """See Database.transaction. Deferred constraints are checked at once, so that their rows can wait."""
+        self._depth += 1
+        try:
+            with self._errors(of_rows=True):
+                async with self._connection.transaction():
+                    if self._depth == 1:
+                        await self._run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL IMMEDIATE")
+                    yield
+        finally:
+            self._depth -= 1
+
+    async def query(self, statement: str, *arguments: Any) -> list[Any]:
+        """See Database.query."""
+        with self._errors():
+            cursor = await self._connection.execute(statement.replace("?", "%s").encode(), arguments)
+            return await cursor.fetchall() if cursor.description else []
+
+    async def _run(self, statement: str, rows: str | None = None, *, of_rows: bool = False) -> list[Any]:
+        if rows is not None:
+            statement = statement.replace("%", "%%").replace(ROWS, "%s")
+        with self._errors(of_rows=of_rows or rows is not None):
+            arguments = None if rows is None else (rows,)
+            cursor = await self._connection.execute(statement.encode(), arguments, prepare=False)
+            return await cursor.fetchall() if cursor.description else []
+
+    async def own_table(self, name: str, definition: str = "") -> int | None:
+        """See Database.own_table. CREATE TABLE IF NOT EXISTS would need the right to create one."""
+        select = "SELECT to_regclass(?)::oid::bigint"
+        if (await self.query(select, name))[0][0] is None and definition:
+            await self.lock(Name("", name), is_exclusive=True)
+            try:
+                await self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition})")
+            except DestinationError as error:
+                hint = f"Create it, and grant the user of url all rights on it: CREATE TABLE {name} ({definition})"
+                raise TableError(f"{name} cannot be created: {error.__cause__}".splitlines()[0], hint=hint) from error
+        found: int | None = (await self.query(select, name))[0][0]
+        return found
+
+    async def lock(self, name: Name, *, is_exclusive: bool) -> None:
+        """See Database.lock."""
+        number = int.from_bytes(hashlib.blake2b(f"ottla {name}".encode(), digest_size=7).digest())
+        await self.query(f"SELECT pg_advisory_xact_lock{'' if is_exclusive else '_shared'}(?::bigint)", number)
+
+    async def describe(self, name: Name) -> Table | None:
+        """See Database.describe."""
+        _check_lengths(*name)
+        found = await self.query(TABLE, qualified(name))
+        if not found:
+            return None
+        oid, is_referenced, indexes, attributes = found[0]
+        names = {number: column for number, column, *_ in attributes or ()}
+        unique = {number for _, _, numbers in indexes or () for number in numbers}
+        columns = {
+            row[1]: Column(*row[1:8], row[0] in unique or 0 in unique, *row[8:])  # type: ignore[call-arg]
+            for row in attributes or ()
+        }
+        key = next((numbers for is_primary, _, numbers in indexes or () if is_primary), ())
+        arbiters = [frozenset(map(names.__getitem__, numbers)) for _, is_plain, numbers in indexes or () if is_plain]
+        return Table(name, oid, columns, tuple(names[number] for number in key), arbiters, is_referenced)
+
+    def column_type(self, declared: str, dialect: str) -> str | None:
+        """See Database.column_type."""
+        return postgres_type(declared, dialect)
+
+    def inferred_type(self, value: bytes, *, is_key: bool) -> str:
+        """See Database.inferred_type."""
+        return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
+
+    def changed_type(self, table: Table, column: Column, declared: str, dialect: str) -> str | None:
+        """See Database.changed_type. The declared types of SQLite say too little about the values."""
+        return None if dialect == "sqlite" else widened(column.type, declared)
+
+    def key_type(self, column: Column) -> str:
+        """See Database.key_type."""
+        return column.type
+
+    def converter(self, column: Column, name: str, shape: Shape) -> Converter:
+        """See Database.converter."""
+        declared, is_sqlite = shape.types.get(name, ""), shape.dialect == "sqlite"
+        if name in shape.blobs:
+            return lambda value: b'"\\\\x%b"' % msgspec.json.decode(value, type=bytes).hex().encode()
+        if is_sqlite and column.type == "bytea":
+            return lambda value: _unless_null(value, b'"\\\\x%b"' % text_of(value).encode().hex().encode())
+        if is_sqlite and column.type in JSONS:  # SQLite stores documents as text
+            return lambda value: _unless_null(value, msgspec.json.encode(text_of(value)))
+        if column.type in JSONS or (declared in JSONS and not is_sqlite):
+            if name in shape.nulls:
+                return lambda value: msgspec.json.encode(bytes(value).decode())
+            return lambda value: _unless_null(value, msgspec.json.encode(bytes(value).decode()))
+        kind, source = parse_type(column.type), parse_type(declared)
+        if kind is None or not can_round(kind) or (source is not None and not is_sqlite and holds(kind, source)):
+            return bytes
+        if not shape.types and (kind.name in ("real", "double precision") or kind.name.startswith("character")):
+            return bytes  # floating point is approximate, and a text that is too long is refused
+
+        def checked(value: msgspec.Raw) -> bytes:
+            if bytes(value) != b"null" and is_rounded(text_of(value), kind):
+                raise RoundedError(bytes(value))
+            return bytes(value)
+
+        return checked
+
+    async def create(self, name: Name, types: dict[str, str], key: Sequence[str]) -> None:
+        """See Database.create."""
+        _check_lengths(*types)
+        if not await self.query("SELECT 1 FROM pg_namespace WHERE nspname = ?", name.schema):
+            await self.lock(Name(name.schema, ""), is_exclusive=True)
+            await self._run(f"CREATE SCHEMA IF NOT EXISTS {quoted(name.schema)}")
+        columns = ", ".join(f"{quoted(column)} {kind}" for column, kind in types.items())
+        await self._run(f"CREATE TABLE {qualified(name)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
+
+    async def _alter(self, table: Table, action: str) -> None:
+        await self._run(f"ALTER TABLE {qualified(table.name)} {action}")
+
+    async def add_column(self, table: Table, name: str, kind: str) -> None:
+        """See Database.add_column."""
+        _check_lengths(name)
+        await self._alter(table, f"ADD COLUMN {quoted(name)} {kind}")
+
+    async def set_type(self, table: Table, name: str, kind: str) -> None:
+        """See Database.set_type."""
+        await self._alter(table, f"ALTER COLUMN {quoted(name)} TYPE {kind} USING {quoted(name)}::{kind}")
+
+    async def allow_null(self, table: Table, name: str) -> None:
+        """See Database.allow_null."""
+        await self._alter(table, f"ALTER COLUMN {quoted(name)} DROP NOT NULL")
+
+    async def set_primary_key(self, table: Table, key: Sequence[str]) -> None:
+        """See Database.set_primary_key."""
+        select = "SELECT conname FROM pg_constraint WHERE conrelid = ?::bigint::oid AND contype = 'p'"
+        drops = "".join(f"DROP CONSTRAINT {quoted(name)}, " for (name,) in await self.query(select, table.id))
+        await self._alter(table, f"{drops}ADD PRIMARY KEY ({', '.join(map(quoted, key))})")
+
+    async def rename_column(self, table: Table, old: str, new: str) -> None:
+        """See Database.rename_column."""
+        _check_lengths(new)
+        await self._alter(table, f"RENAME COLUMN {quoted(old)} TO {quoted(new)}")
+
+    async def is_empty(self, table: Table) -> bool:
+        """See Database.is_empty."""
+        return not await self._run(f"SELECT 1 FROM {qualified(table.name)} LIMIT 1")
+
+    async def delete_all(self, table: Table) -> None:
+        """See Database.delete_all. TRUNCATE would need another right, block readers, and fail for a foreign key."""
+        await self._run(f"DELETE FROM {qualified(table.name)}", of_rows=True)
+
+    async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
+        """See Database.keys."""
+        return await self._run(f"SELECT {_texts(names)} FROM {qualified(table.name)} t")
+
+    async def delete(self, table: Table, changes: Sequence[Change]) -> None:
+        """See Database.delete."""
+        rows = _Rows(table, [change.key for change in changes])
+        await self._run(f"DELETE FROM {rows.target} USING {rows.source} WHERE {rows.match(changes[0])}", rows.json())
+
+    async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
+        """See Database.write."""
+        first = changes[0]
+        names = list(first.row or ())
+        identities = [name for name in names if table.columns[name].is_identity and name not in first.key]
+        if identities and first.key:  # UPDATE cannot set them
+            rows = _Rows(table, [change.row or {} for change in changes])
+            differs = " OR ".join(f"t.{quoted(name)} <> {rows.value(name)}" for name in identities)
+            old = await self._removed(rows, f"{rows.match(first)} AND ({differs})")
+            if any(old):
+                await self._insert(table, [was | row for was, row in zip(old, rows.cells, strict=True) if was])
+        rows = _Rows(table, [change.row or {} for change in changes])
+        is_partial = bool(first.lacks) or first.is_obsolete
+        lacks_required = any(
+            column.is_not_null and not column.has_default and column.name not in names
+            for column in table.columns.values()
+        )
+        if frozenset(first.key) in table.arbiters and not (is_partial or lacks_required or first.is_exact):
+            await self._run(upsert(table, rows.written, rows.select(), list(first.key)), rows.json())
+            return []
+        absent = list(changes)
+        if first.key:
+            found = await self._update(rows, first)
+            absent = [change for number, change in enumerate(changes) if number not in found]
+        if absent and not is_partial:
+            await self._insert(table, [change.row or {} for change in absent])
+        return absent if is_partial else []
+
+    async def _update(self, rows: "_Rows", first: Change) -> set[int]:
+        """Update the rows that exist, and return their numbers."""
+        names = [name for name in rows.written if name not in first.key and not rows.table.columns[name].is_identity]
+        if names:
+            updates = ", ".join(f"{quoted(name)} = {rows.value(name)}" for name in names)
+            statement = f"UPDATE {rows.target} SET {updates} FROM {rows.source} WHERE {rows.match(first)} RETURNING r.n"
+        else:
+            statement = f"SELECT r.n FROM {rows.target}, {rows.source} WHERE {rows.match(first)}"
+        return {number for (number,) in await self._run(statement, rows.json())}
+
+    async def _insert(self, table: Table, cells: list[Cells]) -> None:
+        rows = _Rows(table, cells)
+        await self._run(upsert(table, rows.written, rows.select(), []), rows.json())
+
+    async def _removed(self, rows: "_Rows", condition: str) -> list[Cells]:
+        names = [column.name for column in rows.table.columns.values() if not column.is_generated]
+        statement = f"DELETE FROM {rows.target} USING {rows.source} WHERE {condition} RETURNING r.n, {_texts(names)}"
+        return rows.by_number(names, await self._run(statement, rows.json()))
+
+    async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
+        """See Database.vacate. Rows to which others refer are not deleted, since that could cascade."""
+        rows = _Rows(table, [change.key for change in changes])
+        if not table.is_referenced:
+            return await self._removed(rows, rows.match(changes[0]))
+        names = [
+            column.name
+            for column in table.columns.values()
+            if column.is_unique and not (column.is_not_null or column.is_generated or column.name in changes[0].key)
+        ]
+        if not names:
+            raise ConflictError
+        joined = f"{rows.source} WHERE {rows.match(changes[0])}"
+        old = await self._run(f"SELECT r.n, {_texts(names)} FROM {rows.target}, {joined}", rows.json())
+        nulls = ", ".join(f"{quoted(name)} = NULL" for name in names)
+        await self._run(f"UPDATE {rows.target} SET {nulls} FROM {joined}", rows.json())
+        return rows.by_number(names, old)
+
+    async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
+        """See Database.copy."""
+        rows = self.copied.rows_of(table, runs)
+        if rows is None:
+            return False
+        deletions = delete(rows.gone)
+        for are_new in (True, False) if self.copied.are_new else (False,):
+            try:
+                async with self.transaction():
+                    if deletions:
+                        await self.delete(table, deletions)
+                    if rows.values:
+                        await (self.copied.insert if are_new else self.copied.upsert)(table, rows)
+                return True
+            except ConflictError:
+                self.copied.exist()
+            except (Unusual, RefusedError, TableError, psycopg.Error):  # which the general path explains, or can write
+                break
+        self.copied.fail()
+        return False
+
+
+class _Rows:
+    """Rows with the same columns as the argument of a statement. They are ``r`` in it, and the table is ``t``."""
+
+    def __init__(self, table: Table, cells: list[Cells]) -> None:
+        self.table, self.cells = table, cells
+        self._aliases = {name: f"c{number}" for number, name in enumerate(cells[0])}
+        self.written = [name for name in self._aliases if not table.columns[name].is_generated]
+        self.target = f"{qualified(table.name)} AS t"
+        casts = ((alias, table.columns[name].cast) for name, alias in self._aliases.items())
+        columns = "".join(f", {alias} {'text' if cast in JSONS else cast}" for alias, cast in casts)
+        self.source = f"json_to_recordset({ROWS}) AS r(n int{columns})"
+
+    def json(self) -> str:
+        """Return the argument."""
+        form = ('{"n":%d' + "".join(f',"{alias}":%b' for alias in self._aliases.values()) + "}").encode()
+        rows = b",".join(form % (number, *row.values()) for number, row in enumerate(self.cells))
+        try:
+            return f"[{rows.decode()}]"
+        except UnicodeDecodeError as error:
+            raise RefusedError(str(error)) from None
+
+    def value(self, name: str) -> str:
+        """Return the expression for a column's value."""
+        cast = self.table.columns[name].cast
+        return f"r.{self._aliases[name]}" + (f"::{cast}" if cast in JSONS else "")
+
+    def select(self) -> str:
+        """Return a query for the columns that can be written."""
+        return f"SELECT {', '.join(map(self.value, self.written))} FROM {self.source}"
+
+    def match(self, change: Change) -> str:
+        """Return the condition that joins the table with the rows."""
+        conditions = [f"t.{quoted(name)} = {self.value(name)}" for name in change.key]
+        exact = [name for name in change.key if change.is_exact and self.table.columns[name].is_ambiguous]
+        conditions += (f't.{quoted(name)}::text COLLATE "C" = {self.value(name)}::text' for name in exact)
+        return " AND ".join(conditions)
+
+    def by_number(self, names: Sequence[str], found: list[Any]) -> list[Cells]:
+        """Return for each row the texts that a statement has returned after its number, or nothing."""
+        cells = {number: dict(zip(names, map(msgspec.json.encode, texts), strict=True)) for number, *texts in found}
+        return [dict(cells.get(number, {})) for number in range(len(self.cells))]
+
+
+def _texts(names: Sequence[str]) -> str:
+    return ", ".join(f"CASE WHEN num_nulls(t.{quoted(name)}) = 0 THEN concat(t.{quoted(name)}) END" for name in names)
+
+
+def _unless_null(value: msgspec.Raw, cell: bytes) -> bytes:
+    return b"null" if bytes(value) == b"null" else cell
+
+
+def _check_lengths(*names: str) -> None:
+    for name in names:
+        if len(name.encode()) > NAME_BYTES:
+            raise TableError(f"PostgreSQL would cut the name {name:.200} to {NAME_BYTES} bytes.", hint="Shorten it.")

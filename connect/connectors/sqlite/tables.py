@@ -1,0 +1,333 @@
+"""The tables of an SQLite database as the destination of a sink.
+
+A table has no object id. The sink gives it one as the name of an empty partial index, which is dropped with the table,
+and survives VACUUM and a dump.
+"""
+
+import re
+import secrets
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+
+from ..tables.column_types import FLOATS, JSONS, NUMBERS, TEXTS, TIMESTAMPTZ, affinity, parse_type, sqlite_type
+from ..tables.destination import (
+    Cell,
+    Cells,
+    Change,
+    Column,
+    ConflictError,
+    Converter,
+    Name,
+    RefusedError,
+    RoundedError,
+    Table,
+    TableError,
+    quoted,
+)
+from ..tables.records import Run, Shape, text_of
+from .definition import Definition
+
+MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
+NUMERIC = ("INTEGER", "REAL", "NUMERIC")
+"""These affinities turn a text that looks like a number into one."""
+LOOKS_NUMERIC = re.compile(r"\s*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\s*")
+INFINITE = ("inf", "-inf")
+HINTS = {
+    "SQLITE_BUSY": "Another program holds a lock on the file. End its transaction.",
+    "SQLITE_READONLY": "Let the sink's user write the file and its directory.",
+    "SQLITE_FULL": "Free space on the disk.",
+}
+
+
+@contextmanager
+def explained(table: Table | None = None) -> Iterator[None]:
+    """Translate SQLite's errors. Only those of statements that write the rows of ``table`` can be a record's fault."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        code, why = getattr(error, "sqlite_errorname", ""), str(error)
+        if table is None or not isinstance(error, sqlite3.IntegrityError | sqlite3.DataError):
+            hint = HINTS.get("_".join(code.split("_")[:2]), "")
+            raise TableError(f"SQLite refuses the write: {why}.", hint=hint) from error
+        if code.endswith(("_UNIQUE", "_PRIMARYKEY", "_FOREIGNKEY")):
+            raise ConflictError(why) from error
+        if code.endswith("_TRIGGER"):  # which may refuse this row or all of them
+            raise
+        null_in = why.removeprefix(f"NOT NULL constraint failed: {table.name}.") if code.endswith("_NOTNULL") else ""
+        is_type = code == "SQLITE_MISMATCH" or why.startswith("cannot store")
+        raise RefusedError(why, null_in=null_in, is_type=is_type) from error
+
+
+class SqliteTables:
+    """See Database."""
+
+    dialect = "sqlite"
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+
+    def _run(self, statement: str, *arguments: Any, rows_of: Table | None = None) -> list[Any]:
+        with explained(rows_of):
+            return self._connection.execute(statement, arguments).fetchall()
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        """See Database.transaction."""
+        is_nested = self._connection.in_transaction
+        self._run("SAVEPOINT ottla" if is_nested else "BEGIN IMMEDIATE")
+        try:
+            yield
+            self._run("RELEASE ottla" if is_nested else "COMMIT")
+        except BaseException as error:
+            if self._connection.in_transaction:
+                for statement in ("ROLLBACK TO ottla", "RELEASE ottla") if is_nested else ("ROLLBACK",):
+                    self._run(statement)
+            elif isinstance(error, ConflictError | RefusedError):  # its caller would go on without a transaction
+                raise TableError(f"SQLite has rolled the transaction back: {error}.") from error
+            raise
+
+    async def query(self, statement: str, *arguments: Any) -> list[Any]:
+        """See Database.query."""
+        return self._run(statement, *arguments)
+
+    async def own_table(self, name: str, definition: str = "") -> int | None:
+        """See Database.own_table. Ids survive a dump, so these tables need none."""
+        if definition:
+            self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
+        return 1 if self._run("SELECT 1 FROM sqlite_master WHERE name = ?", name) else None
+
+    async def lock(self, name: Name, *, is_exclusive: bool) -> None:
+        """See Database.lock. A transaction has locked the whole file already."""
+
+    async def describe(self, name: Name) -> Table | None:
+        """See Database.describe."""
+        found = self._run("SELECT name FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE", name.table)
+        if not found:
+            return None
+        stored = found[0][0]
+        about = self._run('SELECT name, type, "notnull", dflt_value, pk, hidden FROM pragma_table_xinfo(?)', stored)
+        key = tuple(row[0] for row in sorted(about, key=lambda row: row[4]) if row[4])
+        indexes = self._run('SELECT name, "unique" AND NOT partial, origin FROM pragma_index_list(?)', stored)
+        has_rowid_key = bool(key) and not any(origin == "pk" for _, _, origin in indexes)
+        columns = {
+            column: Column(
+                column,
+                "" if kind.upper() == "ANY" else kind,
+                bool(is_not_null),
+                default is not None or (has_rowid_key and bool(place)),
+                hidden > 1,
+                is_identity=has_rowid_key and bool(place),
+            )
+            for column, kind, is_not_null, default, place, hidden in about
+        }
+        arbiters = [frozenset(key)] if key else []
+        return Table(Name("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True)
+
+    def _id(self, table: str, indexes: list[Any]) -> int:
+        ids = [int(found[1]) for name, *_ in indexes if (found := MARKER.fullmatch(name))]
+        if ids:
+            return min(ids)
+        number = secrets.randbelow(10**18 - 1) + 1
+        self._run(f"CREATE INDEX ottla_table_{number} ON {quoted(table)} ((0 + 0)) WHERE 0")
+        return number
+
+    def column_type(self, declared: str, dialect: str) -> str | None:
+        """See Database.column_type."""
+        return sqlite_type(declared, dialect)
+
+    def inferred_type(self, value: bytes, *, is_key: bool) -> str:
+        """See Database.inferred_type. A column without a type keeps every value as it is."""
+        return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
+
+    def changed_type(self, table: Table, column: Column, declared: str, dialect: str) -> str | None:
+        """See Database.changed_type."""
+        present, wanted, kind = affinity(column.type), sqlite_type(declared, dialect), parse_type(declared)
+        if present not in NUMERIC or (present == wanted and not column.is_identity):
+            return None
+        if dialect == "sqlite":
+            return None if wanted in NUMERIC and (present != "REAL" or wanted == "REAL") else "BLOB"
+        if wanted == "TEXT" and (column.is_identity or (kind and kind.name in (*NUMBERS, *TEXTS, *JSONS, "bit"))):
+            return "TEXT"
+        is_narrow = wanted != "INTEGER" if column.is_identity else (present, declared) == ("REAL", "bigint")
+        return "INT" if is_narrow else None
+
+    def key_type(self, column: Column) -> str:
+        """See Database.key_type."""
+        declared = column.type.upper()
+        for part, kind in (("BOOL", "boolean"), ("TIMESTAMP", TIMESTAMPTZ), ("DATETIME", TIMESTAMPTZ)):
+            if part in declared:
+                return kind
+        return "numeric" if affinity(declared) in NUMERIC[:2] else "text"
+
+    def converter(self, column: Column, name: str, shape: Shape) -> Converter:
+        """See Database.converter."""
+        declared, kind, is_sqlite = shape.types.get(name, ""), affinity(column.type), shape.dialect == "sqlite"
+        is_json = declared in JSONS and not is_sqlite
+        is_bytea = declared == "bytea" and not is_sqlite and kind != "TEXT"
+        keeps_text = bool(declared) and sqlite_type(declared, shape.dialect) == "TEXT" and not is_sqlite
+        is_float = declared in FLOATS and not is_sqlite
+
+        def convert(value: msgspec.Raw) -> Cell:
+            data = bytes(value)
+            if data == b"null":
+                return "null" if name in shape.nulls else None
+            if is_json or data[0] in b"{[":
+                return data.decode() if is_json else msgspec.json.format(data, indent=-1).decode()
+            if data[0] in b"tf":
+                return int(data == b"true")
+            if data[0] != ord('"'):
+                return _number(data.decode(), kind, keeps_text, is_float)
+            if name in shape.blobs:
+                return msgspec.json.decode(data, type=bytes)
+            text = text_of(data)
+            if is_bytea:
+                return bytes.fromhex(text.removeprefix("\\x"))
+            if is_sqlite and text in INFINITE and affinity(declared) == "REAL":
+                return float(text)
+            if keeps_text and kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not _is_integer(text, kind):
+                raise RoundedError(text)
+            return text
+
+        return convert
+
+    async def create(self, name: Name, types: dict[str, str], key: Sequence[str]) -> None:
+        """See Database.create."""
+        columns = ", ".join(f"{quoted(column)} {kind}".strip() for column, kind in types.items())
+        self._run(f"CREATE TABLE {quoted(name.table)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
+
+    async def add_column(self, table: Table, name: str, kind: str) -> None:
+        """See Database.add_column."""
+        self._run(f"ALTER TABLE {quoted(table.name.table)} ADD COLUMN {quoted(name)} {kind}")
+
+    @contextmanager
+    def _rebuilt(self, table: Table) -> Iterator[Definition]:
+        """Replace a table by one with an edited definition, and the same rows, indexes and triggers."""
+        name, new = table.name.table, "ottla_rebuilt"
+        select = "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
+        create, *others = (text for (text,) in self._run(f"{select} ORDER BY type <> 'table'", name))
+        definition = Definition(create)
+        yield definition
+        columns = ", ".join(quoted(column.name) for column in table.columns.values() if not column.is_generated)
+        self._run("PRAGMA legacy_alter_table = ON")  # views keep referring to the name
+        try:
+            self._run(definition.statement(new))
+            self._run(f"INSERT INTO {new} ({columns}) SELECT {columns} FROM {quoted(name)}")
+            for statement in (f"DROP TABLE {quoted(name)}", f"ALTER TABLE {new} RENAME TO {quoted(name)}", *others):
+                self._run(statement)
+        finally:
+            self._run("PRAGMA legacy_alter_table = OFF")
+
+    async def set_type(self, table: Table, name: str, kind: str) -> None:
+        """See Database.set_type."""
+        with self._rebuilt(table) as definition:
+            definition.set_type(name, kind)
+
+    async def allow_null(self, table: Table, name: str) -> None:
+        """See Database.allow_null."""
+        with self._rebuilt(table) as definition:
+            definition.allow_null(name)
+
+    async def set_primary_key(self, table: Table, key: Sequence[str]) -> None:
+        """See Database.set_primary_key."""
+        with self._rebuilt(table) as definition:
+            definition.set_primary_key(key)
+
+    async def rename_column(self, table: Table, old: str, new: str) -> None:
+        """See Database.rename_column."""
+        self._run(f"ALTER TABLE {quoted(table.name.table)} RENAME COLUMN {quoted(old)} TO {quoted(new)}")
+
+    async def is_empty(self, table: Table) -> bool:
+        """See Database.is_empty."""
+        return not self._run(f"SELECT 1 FROM {quoted(table.name.table)} LIMIT 1")
+
+    async def delete_all(self, table: Table) -> None:
+        """See Database.delete_all."""
+        self._run(f"DELETE FROM {quoted(table.name.table)}", rows_of=table)
+
+    async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
+        """See Database.keys."""
+        texts = ", ".join(f"CAST({quoted(name)} AS TEXT)" for name in names)
+        return self._run(f"SELECT {texts} FROM {quoted(table.name.table)}")
+
+    async def delete(self, table: Table, changes: Sequence[Change]) -> None:
+        """See Database.delete. A key is text, which a column without a type does not compare with its numbers."""
+        names = list(changes[0].key)
+        untyped = [name for name in names if affinity(table.columns[name].type) in ("", "BLOB")]
+        conditions = " AND ".join(quoted(name) + (" IN (?, ?)" if name in untyped else " IS ?") for name in names)
+        arguments = (
+            [form for name, cell in change.key.items() for form in (_forms(cell) if name in untyped else (cell,))]
+            for change in changes
+        )
+        with explained(table):
+            self._connection.executemany(f"DELETE FROM {quoted(table.name.table)} WHERE {conditions}", arguments)
+
+    async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
+        """See Database.write. OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows."""
+        first, target = changes[0], quoted(table.name.table)
+        names = [name for name in first.row or () if not table.columns[name].is_generated]
+        updated = [name for name in names if name not in first.key] or names
+        insert = (
+            f"INSERT OR ABORT INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
+        )
+        assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
+        update = f"UPDATE OR ABORT {target} SET {assignments} WHERE {_match(first)}"
+        absent: list[Change] = []
+        with explained(table):
+            for change in changes:
+                row = change.row or {}
+                arguments = [*map(row.__getitem__, updated), *change.key.values()]
+                if change.key and self._connection.execute(update, arguments).rowcount:
+                    continue
+                if change.lacks or change.is_obsolete:
+                    absent.append(change)
+                else:
+                    self._connection.execute(insert, [*map(row.__getitem__, names)])
+        return absent
+
+    async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
+        """See Database.vacate. The sink's connection does not enforce foreign keys, so nothing cascades."""
+        names = [column.name for column in table.columns.values() if not column.is_generated]
+        rows = f"FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
+        old: list[Cells] = []
+        for change in changes:
+            found = self._run(f"SELECT {', '.join(map(quoted, names))} {rows}", *change.key.values())
+            self._run(f"DELETE {rows}", *change.key.values(), rows_of=table)
+            old.append(dict(zip(names, found[0], strict=True)) if found else {})
+        return old
+
+    async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
+        """See Database.copy. SQLite has no faster path."""
+        return False
+
+
+def _match(change: Change) -> str:
+    return " AND ".join(f"{quoted(name)} IS ?" for name in change.key)
+
+
+def _forms(cell: Cell) -> tuple[Cell, Cell]:
+    return cell, int(cell) if isinstance(cell, str) and _is_integer(cell, "") else cell
+
+
+def _is_integer(text: str, kind: str) -> bool:
+    """Whether a column of this affinity stores the text as an integer, and returns the same digits."""
+    is_canonical = len(text) <= 20 and re.fullmatch(r"0|-?[1-9][0-9]*", text) is not None
+    return is_canonical and kind != "REAL" and -(1 << 63) <= int(text) < 1 << 63
+
+
+def _number(text: str, kind: str, keeps_text: bool, is_float: bool) -> Cell:
+    """Return a JSON number for a column of this affinity. Raises RoundedError."""
+    if kind == "TEXT" or (keeps_text and kind not in NUMERIC):
+        return text
+    if _is_integer(text, kind):
+        return int(text)
+    number = float(text)
+    if is_float or Decimal(repr(number)) == Decimal(text):
+        return number
+    if kind in NUMERIC:
+        raise RoundedError(number)
+    return text

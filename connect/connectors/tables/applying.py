@@ -1,0 +1,108 @@
+"""Applies changes to a table, although constraints between rows depend on an order that partitions do not keep.
+
+Changes are applied together, and halved if the database refuses them. A change that conflicts with another row stays
+pending: the source had no conflict, so a record that resolves it is still to come. Rows that exchange unique values
+block each other. They are vacated and written again within one savepoint, so readers never miss them.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from .changes import grouped
+from .destination import Change, ConflictError, Database, RefusedError, Table
+
+ROUNDS = 8
+"""So many passes are made over conflicting changes in one transaction."""
+
+
+class ChangeError(Exception):
+    """The database refuses the change of the row with this identity."""
+
+    def __init__(self, identity: str, error: RefusedError) -> None:
+        self.identity, self.error = identity, error
+
+
+class Applier:
+    """Applies the changes of one table. ``absent`` collects the partial changes whose rows do not exist."""
+
+    def __init__(self, database: Database, table: Table) -> None:
+        self._database, self._table = database, table
+        self.absent: set[str] = set()
+
+    async def apply(self, changes: dict[str, Change]) -> dict[str, Change]:
+        """Apply changes, and return those that stay pending. Raises ChangeError."""
+        left = await self._halving(changes)
+        for _ in range(ROUNDS):
+            count = len(left)
+            if count:
+                left = await self._halving(await self._exchange(left))
+            if len(left) == count:
+                break
+        return left
+
+    async def _halving(self, changes: dict[str, Change]) -> dict[str, Change]:
+        left: dict[str, Change] = {}
+        parts = [list(changes)] if changes else []
+        while parts:
+            part = parts.pop()
+            try:
+                async with self._database.transaction():
+                    absent = {id(change) for change in await self._write([changes[each] for each in part])}
+                self.absent.update(each for each in part if absent and id(changes[each]) in absent)
+            except (ConflictError, RefusedError) as error:
+                change = changes[part[0]]
+                if len(part) > 1:
+                    parts += part[len(part) // 2 :], part[: len(part) // 2]
+                elif isinstance(error, RefusedError):
+                    raise ChangeError(part[0], error) from error
+                elif change.deletes and change.row is not None and self._table.is_referenced:
+                    change.deletes = False  # other rows refer to it, and its successor has the same key
+                    parts.append(part)
+                else:
+                    change.reason = str(error)
+                    left[part[0]] = change
+        return left
+
+    async def _write(self, changes: Sequence[Change]) -> list[Change]:
+        for group in grouped([each for each in changes if each.deletes], lambda each: (*each.key, each.is_exact)):
+            await self._database.delete(self._table, group)
+        absent: list[Change] = []
+        for group in grouped([each for each in changes if each.row is not None], _statement):
+            absent += await self._database.write(self._table, group)
+        return absent
+
+    async def _exchange(self, changes: dict[str, Change]) -> dict[str, Change]:
+        """Apply those changes that only conflict with each other's old rows. Returns the rest."""
+        cycle = {identity: change for identity, change in changes.items() if change.row is not None and change.key}
+        for _ in range(ROUNDS):
+            if len(cycle) < 2:
+                break
+            failed: dict[str, Change] = {}
+            try:
+                async with self._database.transaction():
+                    failed = await self._halving(await self._vacated(cycle))
+                    if failed:
+                        raise ConflictError
+                return {identity: change for identity, change in changes.items() if identity not in cycle}
+            except (ConflictError, RefusedError):
+                cycle = {identity: change for identity, change in cycle.items() if failed and identity not in failed}
+        return changes
+
+    async def _vacated(self, changes: dict[str, Change]) -> dict[str, Change]:
+        restored: dict[int, Change] = {}
+        for group in grouped(list(changes.values()), lambda each: (*each.key, each.is_exact)):
+            for change, old in zip(group, await self._database.vacate(self._table, group), strict=True):
+                row = ({} if change.deletes else old) | (change.row or {})
+                is_whole = bool(old) and not change.deletes
+                restored[id(change)] = msgspec.structs.replace(
+                    change,
+                    row=row,
+                    lacks=() if is_whole else change.lacks,
+                    is_obsolete=change.is_obsolete and not is_whole,
+                )
+        return {identity: restored[id(change)] for identity, change in changes.items()}
+
+
+def _statement(change: Change) -> object:
+    return tuple(change.key), tuple(change.row or ()), change.is_exact, bool(change.lacks) or change.is_obsolete

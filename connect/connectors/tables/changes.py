@@ -1,0 +1,228 @@
+"""Turns records into one change for each row of a table."""
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from ...model import Columns
+from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, parse_type
+from .destination import Cells, Change, Column, Converter, Database, Origins, RoundedError, Table, TableError
+from .records import RecordError, Row, Run, Shape, key_value, listed_key, named_key, row_at, text_of
+
+NEVER_OMITTED = frozenset((*INTEGER_DIGITS, *FLOATS, "boolean", "date", "uuid"))
+"""Values of these types are never stored out of line. If a record lacks one, a transform has removed it."""
+
+
+class Keying(NamedTuple):
+    """How records name their rows: by the columns ``names``. ``order`` is that of the record's key, if it is known."""
+
+    names: tuple[str, ...]
+    order: tuple[str, ...]
+
+
+class NeedsColumnsError(Exception):
+    """Records have fields without a column. ``values`` has a JSON value of each."""
+
+    def __init__(self, values: dict[str, bytes]) -> None:
+        self.values = values
+        self.index = 0  # of the record in its run
+
+
+class UnknownOrderError(Exception):
+    """A tombstone lists the values of several columns, and their order is not known."""
+
+
+class Decoder:
+    """Converts the records of one shape for a table. ``warn`` logs a line once."""
+
+    def __init__(
+        self, database: Database, table: Table, shape: Shape, keying: Keying, warn: Callable[[str], None]
+    ) -> None:
+        self._database, self._table, self._shape, self._keying, self._warn = database, table, shape, keying, warn
+        self._fields: dict[str, tuple[Column, Converter] | None] = {}
+        self._layouts: dict[tuple[str, ...], tuple[tuple[str, ...], dict[str, str]]] = {}
+        self.adds_columns = self.is_transformed = False
+        matched = {column.name: name for name in keying.names if (column := table.column(name))}
+        self._key = {name: matched[name] for name in table.columns if name in matched}  # the field of each column
+        self._is_exact = shape.dialect == "postgresql" and any(table.columns[name].is_ambiguous for name in self._key)
+        self._is_mistyped = any(
+            (column := table.column(name)) and column.type != database.column_type(declared, shape.dialect)
+            for name, declared in shape.types.items()
+        )
+
+    def _field(self, name: str) -> tuple[Column, Converter] | None:
+        if name not in self._fields:
+            column = self._table.column(name)
+            self._fields[name] = column and (column, self._database.converter(column, name, self._shape))
+        return self._fields[name]
+
+    def _cells(self, row: Row) -> Cells:
+        cells: Cells = {}
+        missing: dict[str, bytes] = {}
+        for name, value in row.items():
+            found = self._fields.get(name) or self._field(name)
+            if found is None:
+                if not self.adds_columns or bytes(value) != b"null":
+                    missing[name] = bytes(value)
+                continue
+            column, convert = found
+            if column.is_generated and column.name not in self._key:
+                continue
+            if column.name in cells:
+                raise TableError(f"{name} and another field both belong to {self._table.name}.{column.name}.")
+            try:
+                cells[column.name] = convert(value)
+            except RoundedError as error:
+                why = f"{self._table.name}.{column.name} is of the type {column.type}, which rounds or cuts values"
+                if self._shape.types:
+                    hint = "Change the column's type, or set add_columns = true."
+                    raise TableError(f"{why} such as {text_of(value):.60}.", hint=hint) from None
+                self._warn(why)
+                cells[column.name] = error.cell
+        if missing:
+            raise NeedsColumnsError(missing)
+        return cells
+
+    def _identity(self, key: Row) -> str:
+        return msgspec.json.encode([text_of(value) for value in key.values()]).decode()
+
+    def _layout(self, row: Row) -> tuple[tuple[str, ...], dict[str, str]]:
+        """Return the columns that a row with these fields is known to lack, and the field of each key column."""
+        fields = tuple(row)
+        if fields not in self._layouts:
+            present = {column.name: name for name in fields if (column := self._table.column(name))}
+            absent = {
+                column.name: declared
+                for name, declared in self._shape.types.items()
+                if (column := self._table.column(name)) and column.name not in present and not column.is_generated
+            }
+            lacks = tuple(name for name, declared in absent.items() if declared not in NEVER_OMITTED)
+            if absent and not self._shape.is_obsolete and (self.is_transformed or not lacks):
+                self._warn(f"records lack {', '.join(absent)}, so new rows of {self._table.name} get the default")
+                lacks = ()
+            self._layouts[fields] = lacks, {name: present[name] for name in self._key if name in present}
+        return self._layouts[fields]
+
+    def upsert(self, row: Row, key: bytes | None) -> tuple[str | None, Change]:
+        """Return the identity of a row and its change. A row whose key the database generates has no identity."""
+        lacks, key_fields = self._layout(row)
+        if len(key_fields) < len(self._key) and (self._shape.key or named_key(key).keys() >= {*self._keying.names}):
+            row = self._key_row(key) | row
+            lacks, key_fields = self._layout(row)
+        cells = self._cells(row)
+        shape = self._shape
+        change = Change(
+            {}, cells, False, lacks, shape.is_obsolete, bool(shape.types), self._is_exact, self._is_mistyped
+        )
+        if len(key_fields) < len(self._key):
+            absent = [name for name in self._key if name not in key_fields]
+            if not cells or not all(self._table.columns[name].has_default for name in absent):
+                raise ValueError(f"the value does not have {', '.join(absent)}")
+            return None, change
+        change.key = {name: cells[name] for name in key_fields}
+        return self._identity({name: row[field] for name, field in key_fields.items()}), change
+
+    def tombstone(self, key: bytes | None) -> tuple[str, Change]:
+        """Return the identity of the row that a tombstone deletes, and its change."""
+        return self._deletion(self._key_row(key))
+
+    def deletion(self, texts: Sequence[str]) -> tuple[str, Change]:
+        """Return the same for the texts of a row's key, in the order of the table's columns."""
+        fields = zip(self._key.values(), texts, strict=True)
+        return self._deletion({name: key_value(text, self._type(name)) for name, text in fields})
+
+    def _deletion(self, key: Row) -> tuple[str, Change]:
+        return self._identity(key), Change(self._cells(key), None, True, is_exact=self._is_exact)
+
+    def _key_row(self, key: bytes | None) -> Row:
+        """Return the fields that a record's key has. Raises ValueError and UnknownOrderError."""
+        names, order = self._keying
+        fields, text = list(self._key.values()), (key or b"").decode()
+        is_literal = len(order or names) == 1 and self._can_be_object((order or names)[0])
+        named = named_key(key)
+        if named.keys() >= set(names) and (self._shape.has_named_key or not (is_literal and self._shape.key)):
+            return {name: named[name] for name in fields}
+        if len(order or names) == 1:
+            parts = [text] if key is not None and (is_literal or not named) else None
+        else:
+            parts = listed_key(key, len(order or names))
+        if parts is None or not set(order or names) >= set(names):
+            raise ValueError(f"the key {text!r:.100} does not have {', '.join(names)}")
+        if not order and len(set(parts)) > 1:
+            raise UnknownOrderError
+        texts = dict(zip(order or names, parts, strict=True))
+        return {name: key_value(texts[name], self._type(name)) for name in fields}
+
+    def _type(self, name: str) -> str:
+        if self._shape.dialect == "postgresql" and name in self._shape.types:
+            return self._shape.types[name]
+        column = self._table.column(name)
+        return self._database.key_type(column) if column else "text"
+
+    def _can_be_object(self, name: str) -> bool:
+        kind = parse_type(self._type(name))
+        return kind is None or kind.is_array or kind.name in (*TEXTS, *JSONS, "name")
+
+
+class Changes:
+    """The changes of a table by the identities of their rows. A field that a later record lacks keeps its value."""
+
+    def __init__(self, pending: dict[str, Change]) -> None:
+        self.by_row = pending
+        self.origins: Origins = {}
+        self._rows: dict[tuple[str, bytes | None], str] = {}  # the identity that a record's key had last
+
+    def add(self, run: Run, decoder: Decoder, *, is_empty: bool) -> None:
+        """Add records. ``is_empty`` says that the table has no rows. Raises RecordError and what the decoder raises."""
+        records = run.records
+        for index, (key, value) in enumerate(zip(records.keys, records.values, strict=True)):
+            try:
+                if value is None:
+                    self._delete(records, index, decoder)
+                    continue
+                identity, change = decoder.upsert(row_at(records, index), key)
+            except NeedsColumnsError as error:
+                error.index = index
+                raise
+            except UnknownOrderError:
+                if is_empty and not self.by_row:
+                    continue
+                raise
+            except (ValueError, msgspec.MsgspecError) as error:
+                raise RecordError(records, index, str(error)) from None
+            identity = identity or f"{records.topic}:{records.partition}:{records.offsets[index]}:{len(self.by_row)}"
+            self._rows[records.topic, key] = identity
+            earlier = self.by_row.get(identity)
+            self.by_row[identity] = change if earlier is None else _merged(earlier, change)
+            self.origins[identity] = records, index
+
+    def _delete(self, records: Columns, index: int, decoder: Decoder) -> None:
+        key = records.keys[index]
+        written = self._rows.pop((records.topic, key), None)
+        earlier = self.by_row.get(written) if written and key is not None else None
+        if written and earlier and earlier.key:  # the value may write the key in another way
+            identity, change = written, Change(earlier.key, None, True, is_exact=earlier.is_exact)
+        else:
+            identity, change = decoder.tombstone(key)
+        self.by_row[identity] = change
+        self.origins[identity] = records, index
+
+
+def _merged(earlier: Change, later: Change) -> Change:
+    later.deletes = earlier.deletes
+    if earlier.row is not None and later.row is not None:
+        later.row = earlier.row | later.row
+        if not earlier.lacks and not earlier.is_obsolete:
+            later.lacks, later.is_obsolete = (), False
+        elif later.lacks:
+            later.lacks = tuple(name for name in later.lacks if name not in later.row)
+    return later
+
+
+def grouped(changes: Sequence[Change], by: Callable[[Change], object]) -> list[list[Change]]:
+    """Return the changes that one statement can apply together."""
+    groups: dict[object, list[Change]] = {}
+    for change in changes:
+        groups.setdefault(by(change), []).append(change)
+    return list(groups.values())

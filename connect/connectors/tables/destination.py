@@ -1,0 +1,192 @@
+"""The interface between the writer and a database: its tables, the changes of rows, and how a change can fail."""
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from ottla.client import OttlaError
+
+from ...model import Columns, DestinationError
+from .records import Run, Shape
+
+Cell = bytes | str | int | float | None
+"""A value in the form in which a database gets it."""
+Cells = dict[str, Cell]
+Converter = Callable[[msgspec.Raw], Cell]
+
+
+class TableError(OttlaError, DestinationError):
+    """A fault of the destination, with a remedy."""
+
+
+class ConflictError(Exception):
+    """A change violates a constraint between rows, such as UNIQUE or a foreign key. A later record may resolve it."""
+
+
+class RefusedError(Exception):
+    """The database refuses a value. ``null_in`` names a NOT NULL column, and ``is_type`` blames a column's type."""
+
+    def __init__(self, why: str, *, null_in: str = "", is_type: bool = False) -> None:
+        super().__init__(why)
+        self.null_in, self.is_type = null_in, is_type
+
+
+class RoundedError(Exception):
+    """A column would round or cut a value. ``cell`` writes it all the same."""
+
+    def __init__(self, cell: Cell) -> None:
+        self.cell = cell
+
+
+class Name(NamedTuple):
+    """The name of a table. SQLite has no schemas."""
+
+    schema: str
+    table: str
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{self.table}" if self.schema else self.table
+
+
+class Column(NamedTuple):
+    """A column of the destination. ``type`` is the base type of a domain, and ``cast`` lacks its length or scale."""
+
+    name: str
+    type: str
+    is_not_null: bool
+    has_default: bool
+    is_generated: bool
+    cast: str = ""
+    is_identity: bool = False  # GENERATED ALWAYS AS IDENTITY
+    is_unique: bool = False  # part of a unique index
+    allows_copy: bool = False  # whether COPY does the same as an upsert
+    is_ambiguous: bool = False  # whether different texts can be equal values, as in citext
+
+
+@dataclass(slots=True)
+class Table:
+    """A table of the destination. ``id`` changes if it is dropped and created again."""
+
+    name: Name
+    id: int
+    columns: dict[str, Column]
+    primary_key: tuple[str, ...]
+    arbiters: list[frozenset[str]] = field(default_factory=list)  # the sets of columns that ON CONFLICT may name
+    is_referenced: bool = False  # by a foreign key
+    ignores_case: bool = False
+
+    def column(self, name: str) -> Column | None:
+        """Return the column that a field of this name is written to."""
+        found = self.columns.get(name)
+        if found is None and self.ignores_case:
+            return next((each for each in self.columns.values() if folded(each.name) == folded(name)), None)
+        return found
+
+
+def folded(name: str) -> str:
+    """Return a name as SQLite compares it."""
+    return name.encode().lower().decode()
+
+
+def quoted(name: str) -> str:
+    """Return a name for SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+class Change(msgspec.Struct, omit_defaults=True):
+    """The effect of all records of one key: the row is deleted if ``deletes``, and then ``row`` is written."""
+
+    key: Cells
+    row: Cells | None = None
+    deletes: bool = False
+    lacks: tuple[str, ...] = ()  # the columns of the source that ``row`` is known to lack
+    is_obsolete: bool = False
+    is_typed: bool = False  # whether the source has declared its columns
+    is_exact: bool = False  # whether keys that are equal, but written differently, belong to different rows
+    is_mistyped: bool = False  # whether a column's type differs from the source's
+    reason: str = ""  # why it is pending
+
+
+Origins = dict[str, tuple[Columns, int]]
+"""The last record of each change, by the identity of its row. Pending changes of earlier batches have none."""
+
+
+class Database(Protocol):
+    """A connection. Methods that write rows raise ConflictError or RefusedError, and all raise TableError."""
+
+    dialect: str
+
+    def transaction(self) -> AbstractAsyncContextManager[None]:
+        """Begin a transaction, or within one a savepoint."""
+
+    async def query(self, statement: str, *arguments: Any) -> list[Any]:
+        """Run a statement about the sink's own tables, which has ``?`` for its arguments."""
+
+    async def own_table(self, name: str, definition: str = "") -> int | None:
+        """Return the object id of one of the sink's own tables, or None. With a definition it is created if needed."""
+
+    async def lock(self, name: Name, *, is_exclusive: bool) -> None:
+        """Take a lock that all sinks of a table respect, until the transaction ends."""
+
+    async def describe(self, name: Name) -> Table | None:
+        """Return the present definition of a table."""
+
+    def column_type(self, declared: str, dialect: str) -> str | None:
+        """Return the type for a source's column, or None if ``declared`` is no type."""
+
+    def inferred_type(self, value: bytes, *, is_key: bool) -> str:
+        """Return the type for a field without a declared type that has this JSON value."""
+
+    def changed_type(self, table: Table, column: Column, declared: str, dialect: str) -> str | None:
+        """Return the type that a column needs for a source's column, or None if it can stay."""
+
+    def key_type(self, column: Column) -> str:
+        """Return the type of PostgreSQL that a column corresponds to."""
+
+    def converter(self, column: Column, name: str, shape: Shape) -> Converter:
+        """Return the function that converts the values of a field. It raises RoundedError and ValueError."""
+
+    async def create(self, name: Name, types: dict[str, str], key: Sequence[str]) -> None:
+        """Create a table."""
+
+    async def add_column(self, table: Table, name: str, kind: str) -> None:
+        """Add a column that may be NULL."""
+
+    async def set_type(self, table: Table, name: str, kind: str) -> None:
+        """Change the type of a column."""
+
+    async def allow_null(self, table: Table, name: str) -> None:
+        """Drop the NOT NULL constraint of a column."""
+
+    async def set_primary_key(self, table: Table, key: Sequence[str]) -> None:
+        """Replace the primary key of an empty table."""
+
+    async def rename_column(self, table: Table, old: str, new: str) -> None:
+        """Rename a column."""
+
+    async def is_empty(self, table: Table) -> bool:
+        """Whether a table has no rows."""
+
+    async def delete_all(self, table: Table) -> None:
+        """Delete all rows."""
+
+    async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
+        """Return these columns of all rows, as the texts that keys have."""
+
+    async def delete(self, table: Table, changes: Sequence[Change]) -> None:
+        """Delete the rows of changes whose keys have the same columns."""
+
+    async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
+        """Update or insert rows with the same columns. Returns the changes that lack columns and have found no row."""
+
+    async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
+        """Free the unique values of rows. Returns for each change the cells that restore its row."""
+
+    async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
+        """Write records of one shape by the fast path. Returns False, and has written nothing, if that fails.
+
+        ``delete`` returns the changes for the keys of tombstones.
+        """

@@ -1,0 +1,190 @@
+"""Reads what the headers of a batch say about its rows, and the keys of its records."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from itertools import groupby
+from typing import NamedTuple
+
+import msgspec
+
+from ...model import Bad, Batch, Columns, Headers
+from ...table_headers import BLOBS, KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, TableHeader, parse_names, parse_table
+from ..debezium import Decimals, row_record
+from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
+
+Row = dict[str, msgspec.Raw]
+decode_row = msgspec.json.Decoder(Row).decode
+_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE))
+
+
+class Shape(NamedTuple):
+    """The headers of a record. See table_headers.py."""
+
+    key: tuple[str, ...] = ()
+    table: TableHeader | None = None
+    nulls: tuple[str, ...] = ()
+    blobs: tuple[str, ...] = ()
+    is_obsolete: bool = False
+    is_truncate: bool = False
+    has_named_key: bool = False  # whether keys are known to be JSON objects
+
+    @property
+    def types(self) -> dict[str, str]:
+        """The declared type of each column of the source, if they are known."""
+        return self.table.columns if self.table else {}
+
+    @property
+    def dialect(self) -> str:
+        """The source's dialect. Empty if it is not known."""
+        return self.table.dialect if self.table else ""
+
+
+class Run(NamedTuple):
+    """Successive records of a partition that have the same shape."""
+
+    shape: Shape
+    records: Columns
+
+
+class RecordError(Exception):
+    """A fault of the record with this index. The sink turns it into ``Bad``."""
+
+    def __init__(self, records: Columns, index: int, why: str) -> None:
+        super().__init__(why)
+        self.place = records.topic, records.partition, records.offsets[index]
+
+
+def runs_of(records: Columns) -> Iterator[Run]:
+    """Split the records of a partition where their shape changes. Raises RecordError."""
+    begin = 0
+    is_uniform = records.headers.count(records.headers[0]) == len(records.headers)
+    for headers, group in groupby(map(_relevant, records.headers[:1] if is_uniform else records.headers)):
+        end = len(records.headers) if is_uniform else begin + sum(1 for _ in group)
+        try:
+            shape = _shape(headers)
+        except (msgspec.MsgspecError, ValueError) as error:
+            raise RecordError(records, begin, f"a header that describes its table is invalid: {error}") from None
+        yield Run(shape, records if is_uniform else records.part(slice(begin, end)))
+        begin = end
+
+
+def _relevant(headers: Headers) -> Headers:
+    return tuple(each for each in headers if each[0] in _HEADERS)
+
+
+@lru_cache(maxsize=1024)
+def _shape(headers: Headers) -> Shape:
+    found = {name: value or b"" for name, value in headers}
+    key, nulls, blobs = (parse_names(found[name]) if name in found else () for name in (KEY, NULLS, BLOBS))
+    table = parse_table(found[TABLE]) if TABLE in found else None
+    if len(set(key)) < len(key):
+        raise ValueError("the key has a column twice")
+    if table is not None and not 0 <= table.generation < 1 << 63:
+        raise ValueError(f"the generation is {table.generation}")
+    if table is not None and "\0" in "".join((table.source, table.schema, table.table, *table.columns, *key)):
+        raise ValueError("a name has the character NUL")
+    return Shape(key, table, nulls, blobs, OBSOLETE in found, TRUNCATE in found)
+
+
+def unwrapped(run: Run, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[Run]:
+    """Return change events of Debezium as rows. ``types`` are those of the destination. Raises RecordError."""
+    rows = []
+    for index, record in enumerate(Batch.of([run.records])):
+        try:
+            rows.append(row_record(record, types, dialect, decimals))
+        except Bad as error:
+            raise RecordError(run.records, index, str(error)) from None
+    for shape, records in runs_of(Batch(rows).columns[0]):
+        yield Run(shape._replace(has_named_key=True), records)
+
+
+def is_envelope(run: Run) -> bool:
+    """Whether the first value of a run is a change event of Debezium, and not a row with such columns."""
+    try:
+        row = decode_row(next(filter(None, run.records.values), b"{}"))
+        if row.keys() == {"schema", "payload"}:
+            row = decode_row(row["payload"])
+    except (msgspec.MsgspecError, UnicodeError):
+        return False
+    is_declared = "op" in run.shape.types and "source" in run.shape.types
+    has_fields = row.keys() >= {"op", "source"} and ("after" in row or bytes(row["op"]) == b'"t"')
+    return has_fields and bytes(row["source"])[:1] == b"{" and not is_declared
+
+
+def row_at(records: Columns, index: int) -> Row:
+    """Return the fields of a record that has a value. Raises RecordError."""
+    try:
+        return decode_row(records.values[index] or b"")
+    except (msgspec.MsgspecError, UnicodeError) as error:
+        raise RecordError(records, index, f"the value is no JSON object: {error}") from None
+
+
+def text_of(value: msgspec.Raw | bytes) -> str:
+    """Return the text of a JSON string, and any other JSON value as it is written."""
+    data = bytes(value)
+    return msgspec.json.decode(data, type=str) if data[:1] == b'"' else data.decode()
+
+
+def key_value(text: str, declared: str) -> msgspec.Raw:
+    """Return a part of a key, which is PostgreSQL's text for a value of this type, as the record's value has it."""
+    kind = parse_type(declared)
+    name = kind.name if kind and not kind.is_array else ""
+    if name in JSONS or (name in NUMBERS and text[-1:].isdigit()):
+        with suppress(msgspec.MsgspecError):
+            return msgspec.json.decode(text, type=msgspec.Raw)
+    if name == "boolean" and text in ("t", "f", "true", "false"):
+        return msgspec.Raw(b"true" if text[0] == "t" else b"false")
+    if name in (TIMESTAMP, TIMESTAMPTZ) and text[:1].isdigit() and "T" not in text:
+        text = text.replace(" ", "T", 1)
+        if name == TIMESTAMPTZ and len(text) > 10 and text[-3] in "+-":
+            text += ":00"
+    return msgspec.Raw(msgspec.json.encode(text))
+
+
+def named_key(key: bytes | None) -> Row:
+    """Return the fields of a key that is a JSON object. Other keys have none."""
+    if key and key[:1] == b"{":
+        with suppress(msgspec.MsgspecError, UnicodeError):
+            return decode_row(key)
+    return {}
+
+
+def listed_key(key: bytes | None, count: int) -> list[str] | None:
+    """Return the texts of a key that is a JSON list of so many values, or None."""
+    try:
+        found = msgspec.json.decode(key or b"", type=list[msgspec.Raw])
+        return [text_of(each) for each in found] if len(found) == count else None
+    except (msgspec.MsgspecError, UnicodeError):
+        return None
+
+
+def key_order(names: Sequence[str], samples: Iterable[tuple[list[str], Row]], numbers: set[str]) -> list[str] | None:
+    """Return the order in which keys without names list these columns, or None if the samples allow several.
+
+    A sample is a key with the record's value, which is empty for a tombstone. ``numbers`` are the numeric columns.
+    """
+    candidates = [set(names) for _ in names]
+    for parts, row in samples:
+        for place, part in enumerate(parts):
+            forms = {part, *(text_of(key_value(part, kind)) for kind in ("boolean", TIMESTAMP, TIMESTAMPTZ))}
+            equal = {name for name in names if name in row and text_of(row[name]) in forms}
+            if equal:
+                candidates[place] &= equal
+            elif not _is_number(part):
+                candidates[place] -= numbers
+        for _ in names:
+            known = {name for each in candidates if len(each) == 1 for name in each}
+            candidates = [each if len(each) == 1 else each - known for each in candidates]
+        order = [name for each in candidates for name in each]
+        if sorted(order) == sorted(names) and all(candidates):
+            return order
+    return None
+
+
+def _is_number(text: str) -> bool:
+    try:
+        float(text)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,148 @@
+"""Creates a table, and lets its definition follow that of the source. No column is ever dropped."""
+
+from collections.abc import Callable, Mapping, Sequence
+
+from .destination import Database, Name, Table, TableError
+from .records import RecordError, Run, named_key, row_at
+from .state import Facts
+
+ADD_COLUMNS = "or set add_columns = true."
+
+
+class Schema:
+    """The definition of one table during a transaction. ``altering`` is called before each change, with a log line."""
+
+    def __init__(self, database: Database, table: Table, *, may_alter: bool, altering: Callable[[str], None]) -> None:
+        self._database, self._may_alter, self._altering = database, may_alter, altering
+        self.table = table
+
+    async def _reload(self) -> None:
+        table = await self._database.describe(self.table.name)
+        assert table is not None
+        self.table = table
+
+    async def follow(self, run: Run, facts: Facts, *, follows_key: bool) -> None:
+        """Prepare the table for the records of a run. Raises TableError."""
+        shape, topic = run.shape, run.records.topic
+        before = facts.key(topic)
+        is_rekeyed = (
+            follows_key
+            and bool(shape.key)
+            and set(shape.key) != set(before)
+            and {column.name for name in before if (column := self.table.column(name))} == set(self.table.primary_key)
+            and bool(before)
+        )
+        if is_rekeyed and not (self._may_alter and await self._database.is_empty(self.table)):
+            await self._rename_key(run, before)
+            is_rekeyed = False
+        if self._may_alter:
+            await self._follow_types(run)
+        if is_rekeyed:
+            self._altering(f"sets the primary key of {self.table.name} to {', '.join(shape.key)}")
+            await self._database.set_primary_key(self.table, shape.key)
+            await self._reload()
+        if shape.key:
+            facts.put_key(topic, shape.key)
+
+    async def _rename_key(self, run: Run, before: Sequence[str]) -> None:
+        """Follow a key column that was renamed. Any other new key needs an empty table."""
+        names = run.shape.key
+        renamed = [(old, new) for old, new in zip(before, names, strict=False) if old != new]
+        is_renamed = len(before) == len(names) and all(
+            old not in run.shape.types and self.table.column(new) is None for old, new in renamed
+        )
+        if not self._may_alter or not is_renamed:
+            raise TableError(
+                f"the key of {run.records.topic} has changed from {', '.join(before)} to {', '.join(names)}.",
+                hint=f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}"),
+            )
+        for old, new in renamed:
+            self._altering(f"renames {self.table.name}.{old} to {new}")
+            await self._database.rename_column(self.table, old, new)
+        await self._reload()
+
+    async def _follow_types(self, run: Run) -> None:
+        for name, declared in run.shape.types.items():
+            column = self.table.column(name)
+            if column is None:
+                await self._add(name, declared_type(self._database, run, name))
+            elif not column.is_generated and (
+                kind := self._database.changed_type(self.table, column, declared, run.shape.dialect)
+            ):
+                self._altering(f"changes the type of {self.table.name}.{name} from {column.type} to {kind}")
+                await self._database.set_type(self.table, column.name, kind)
+                await self._reload()
+
+    async def _add(self, name: str, kind: str) -> None:
+        self._altering(f"adds the column {name} {kind} to {self.table.name}")
+        await self._database.add_column(self.table, name, kind)
+        await self._reload()
+
+    async def add_fields(self, run: Run, values: Mapping[str, bytes]) -> None:
+        """Add columns for fields with these JSON values. Raises TableError if that is not allowed."""
+        if not self._may_alter:
+            names = ", ".join(f"{name} {run.shape.types.get(name, '')}".strip() for name in values)
+            raise TableError(f"{self.table.name} has no column {names}.", hint=f"Add it, {ADD_COLUMNS}")
+        for name, value in values.items():
+            _check_name(run, name)
+            await self._add(name, self._database.inferred_type(value, is_key=False))
+
+    async def allow_null(self, name: str) -> None:
+        """Let a column be NULL, for which the source has no value. Raises TableError if that is not allowed."""
+        if not self._may_alter or name in self.table.primary_key or not self.table.columns[name].is_not_null:
+            raise TableError(
+                f"{self.table.name}.{name} is NOT NULL, and a row of the source has no value for it.",
+                hint="Drop the constraint" + ("." if self._may_alter else f", {ADD_COLUMNS}"),
+            )
+        self._altering(f"drops NOT NULL from {self.table.name}.{name}")
+        await self._database.allow_null(self.table, name)
+        await self._reload()
+
+
+def declared_type(database: Database, run: Run, name: str) -> str:
+    """Return the type for a column that a header declares. Raises RecordError if it is no type."""
+    kind = database.column_type(run.shape.types[name], run.shape.dialect)
+    if kind is None:
+        raise RecordError(run.records, 0, f"{run.shape.types[name]!r:.100} of the column {name} is no built-in type")
+    return kind
+
+
+def _check_name(run: Run, name: str) -> None:
+    if not name or "\0" in name:
+        records = run.records
+        index = next(n for n, value in enumerate(records.values) if value is not None and name in row_at(records, n))
+        raise RecordError(records, index, f"{name!r} cannot be the name of a column")
+
+
+def definition(
+    database: Database, name: Name, runs: Sequence[Run], key_columns: Sequence[str]
+) -> tuple[dict[str, str], Sequence[str]] | None:
+    """Return the columns and the primary key of a new table, or None if only untyped tombstones have come."""
+    typed = [run for run in runs if run.shape.types]
+    if typed:
+        run = max(typed, key=lambda each: each.shape.table.generation if each.shape.table else 0)
+        types = {column: declared_type(database, run, column) for column in run.shape.types}
+        key, index = key_columns or run.shape.key, 0
+    else:
+        rows = ((run, n) for run in runs for n, value in enumerate(run.records.values) if value is not None)
+        if (first := next(rows, None)) is None:
+            return None
+        run, index = first
+        named = named_key(run.records.keys[index])
+        key = key_columns or run.shape.key or list(named)
+        values = {field: bytes(value) for field, value in (named | row_at(run.records, index)).items()}
+        for field in values:
+            _check_name(run, field)
+        types = {
+            field: database.inferred_type(value, is_key=field in key)
+            for field, value in values.items()
+            if value != b"null"
+        }
+    if not key:
+        raise TableError(
+            f"{name} cannot be created: the records of {run.records.topic} do not name their key's columns.",
+            hint="Set key_columns, or create the table.",
+        )
+    if not set(key) <= types.keys():
+        raise RecordError(run.records, index, f"the value does not have {', '.join(key)}")
+    return types, key

@@ -1,0 +1,231 @@
+"""What a sink stores in the destination, in the transactions that write its rows.
+
+``ottla_connect_offsets (sink, topic, number, next)`` keeps its first definition, because a sink's user may have no
+right to alter it or to create another table. It has two kinds of rows:
+
+* **Positions.** ``sink`` is a JSON list of the connector's name, its setting ``table`` and the topic's id, ``number`` a
+  partition, and ``next`` an offset. In rows of earlier releases ``sink`` is the setting alone; they are adopted.
+* **Facts about a table.** ``sink`` is a JSON list with the table's name, and ``number`` a negative ``Fact``.
+
+``ottla_connect_pending`` has the changes that wait for a later record. It is created when the first one does.
+"""
+
+import base64
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Any
+
+import msgspec
+
+from ...model import Columns
+from .destination import Change, Database, Name, TableError
+from .records import Run
+
+OFFSETS, PENDING = "ottla_connect_offsets", "ottla_connect_pending"
+OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIMARY KEY (sink, topic, number)"
+PENDING_COLUMNS = "destination text, id text, row_key text, reason text, change text, PRIMARY KEY (destination, id)"
+PENDING_ROWS_MAX, PENDING_BYTES_MAX = 100_000, 64 << 20
+AT_ONCE = 100
+_STORE = (
+    f"INSERT INTO {OFFSETS} VALUES (?, ?, ?, ?) ON CONFLICT (sink, topic, number) DO UPDATE SET next = excluded.next"
+)
+
+Place = tuple[str, int]
+
+
+class Fact(IntEnum):
+    """The kinds of facts. The comments say what ``topic`` lists, and what ``next`` is."""
+
+    TABLE_ID = -1  # topic, connector, setting: the id of the table that they have written to
+    OFFSETS_ID = -2  # the same: the id that ottla_connect_offsets had. Restoring a dump changes both.
+    GENERATION = -3  # source, schema, table: the highest generation
+    TRUNCATED_MS = -4  # topic: the timestamp of the record that brought the last truncated generation
+    KEY = -5  # topic, and the columns of its keys in their order: a counter, which is highest for the present ones
+    PENDING = -6  # nothing: the number of pending changes
+
+
+def _listed(*parts: str) -> str:
+    return msgspec.json.encode(parts).decode()
+
+
+@dataclass(slots=True)
+class Facts:
+    """The facts about one table."""
+
+    name: Name
+    known: dict[tuple[int, tuple[str, ...]], int] = field(default_factory=dict)
+    changed: set[tuple[int, tuple[str, ...]]] = field(default_factory=set)
+
+    @classmethod
+    async def load(cls, database: Database, name: Name) -> "Facts":
+        """Read them."""
+        rows = await database.query(f"SELECT number, topic, next FROM {OFFSETS} WHERE sink = ?", _listed(*name))
+        return cls(name, {(kind, tuple(msgspec.json.decode(about))): value for kind, about, value in rows})
+
+    async def store(self, database: Database) -> None:
+        """Write those that have changed."""
+        for kind, about in sorted(self.changed):
+            await database.query(_STORE, _listed(*self.name), _listed(*about), int(kind), self.known[kind, about])
+        self.changed.clear()
+
+    def get(self, kind: Fact, *about: str) -> int | None:
+        """Return a fact."""
+        return self.known.get((kind, about))
+
+    def put(self, kind: Fact, about: Sequence[str], value: int) -> None:
+        """Set a fact."""
+        if self.get(kind, *about) != value:
+            self.known[kind, tuple(about)] = value
+            self.changed.add((kind, tuple(about)))
+
+    def all(self, kind: Fact) -> dict[tuple[str, ...], int]:
+        """Return the facts of one kind."""
+        return {about: value for (each, about), value in self.known.items() if each == kind}
+
+    def key(self, topic: str) -> tuple[str, ...]:
+        """Return the columns that the keys of a topic had last."""
+        found = [(count, about[1:]) for about, count in self.all(Fact.KEY).items() if about[0] == topic]
+        return max(found, default=(0, ()))[1]
+
+    def put_key(self, topic: str, names: Sequence[str]) -> None:
+        """Note the columns that the keys of a topic have."""
+        if self.key(topic) != tuple(names):
+            self.put(Fact.KEY, (topic, *names), max(self.all(Fact.KEY).values(), default=0) + 1)
+
+
+def advance_generations(facts: Facts, runs: Sequence[Run]) -> list[Run]:
+    """Note the highest generation of each origin. Returns a run for each origin whose earlier rows are replaced."""
+    replacing: dict[tuple[str, ...], Run] = {}
+    headed = [(run.shape.table, run) for run in runs if run.shape.table is not None]
+    for header, run in sorted(headed, key=lambda each: (each[0].generation, each[1].records.timestamps_ms[0])):
+        origin = header.source, header.schema, header.table
+        known = facts.get(Fact.GENERATION, *origin)
+        if known is None or known < header.generation:
+            facts.put(Fact.GENERATION, origin, header.generation)
+            if header.truncated:
+                facts.put(Fact.TRUNCATED_MS, (run.records.topic,), run.records.timestamps_ms[0])
+            if header.truncated or known is not None:
+                replacing[origin] = run
+    return list(replacing.values())
+
+
+def current(facts: Facts, run: Run) -> Run | None:
+    """Return the records of a run that no later generation has superseded."""
+    header, records = run.shape.table, run.records
+    if header is not None:
+        highest = facts.get(Fact.GENERATION, header.source, header.schema, header.table) or 0
+        return run if header.generation >= highest else None
+    truncated_ms = facts.get(Fact.TRUNCATED_MS, records.topic)
+    if truncated_ms is None or min(records.timestamps_ms) > truncated_ms:
+        return run
+    later = [index for index, time_ms in enumerate(records.timestamps_ms) if time_ms > truncated_ms]
+    lists: list[list[Any]] = [[column[index] for index in later] for column in records[2:]]
+    return Run(run.shape, Columns(records.topic, records.partition, *lists)) if later else None
+
+
+class Positions:
+    """The offsets of one sink."""
+
+    def __init__(self, connector: str, setting: str) -> None:
+        self.owner = connector, setting
+        self.seen: dict[tuple[str, str, int], int] = {}  # what the destination had, by topic id, topic and partition
+
+    def _sink(self, topic_id: str) -> str:
+        return _listed(*self.owner, topic_id)
+
+    async def load(self, database: Database, topic: str, topic_id: str) -> dict[int, int]:
+        """Return the offset of each partition of a topic."""
+        select = f"SELECT number, next FROM {OFFSETS} WHERE sink = ? AND topic = ?"
+        if not await database.query(select, self._sink(topic_id), topic):
+            adopt = f"UPDATE {OFFSETS} SET sink = ? WHERE sink = ? AND topic = ?"
+            await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
+        return dict(await database.query(select, self._sink(topic_id), topic))
+
+    async def rewind(self, database: Database, topic: str, topic_id: str) -> None:
+        """Let all partitions of a topic start from their beginning."""
+        await database.query(f"UPDATE {OFFSETS} SET next = 0 WHERE sink = ? AND topic = ?", self._sink(topic_id), topic)
+
+    async def store(self, database: Database, ends: Mapping[Place, int], ids: Mapping[str, str]) -> None:
+        """Store how far each partition is written. Raises TableError if something else has moved a position."""
+        for topic in sorted({topic for topic, _ in ends}):
+            topic_id = ids.get(topic, "")
+            stored = await self.load(database, topic, topic_id)
+            for partition, end in sorted((number, end) for (each, number), end in ends.items() if each == topic):
+                if stored.get(partition, 0) < self.seen.get((topic_id, topic, partition), 0):
+                    raise TableError(
+                        f"the position of {topic}-{partition} in {OFFSETS} has moved back.",
+                        hint="The sink restarts from there.",
+                    )
+                statement = f"{_STORE} WHERE {OFFSETS}.next < excluded.next RETURNING 1"
+                if not await database.query(statement, self._sink(topic_id), topic, partition, end):
+                    raise TableError(f"another process has written {topic}-{partition} up to {end} already.")
+
+    async def tables(self, database: Database, topic: str) -> list[Name]:
+        """Return the tables to which this sink has written records of a topic."""
+        select = f"SELECT sink FROM {OFFSETS} WHERE number = ? AND topic = ?"
+        rows = await database.query(select, int(Fact.TABLE_ID), _listed(topic, *self.owner))
+        return sorted(Name(*msgspec.json.decode(name)) for (name,) in rows)
+
+    async def released_topics(self, database: Database) -> set[str]:
+        """Return the topics whose positions an earlier release has stored for this table, and that nobody adopted."""
+        return {
+            topic for (topic,) in await database.query(f"SELECT topic FROM {OFFSETS} WHERE sink = ?", self.owner[1])
+        }
+
+
+class Pending:
+    """The changes of one table that wait for a later record, by the identities of their rows."""
+
+    def __init__(self, database: Database, facts: Facts) -> None:
+        self._database, self._facts = database, facts
+        self._destination = str(facts.name)
+        self._stored: dict[str, str] = {}
+
+    async def load(self) -> dict[str, Change]:
+        """Read them."""
+        if self._facts.get(Fact.PENDING):
+            select = f"SELECT id, change FROM {PENDING} WHERE destination = ? ORDER BY id"
+            self._stored = dict(await self._database.query(select, self._destination))
+        found = (msgspec.msgpack.decode(base64.b64decode(text)) for text in self._stored.values())
+        return {identity: Change(**fields | {"lacks": tuple(fields.get("lacks", ()))}) for identity, fields in found}
+
+    async def store(self, changes: Mapping[str, Change]) -> None:
+        """Replace those that were loaded. Raises TableError if there are too many."""
+        rows = {
+            hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(): (
+                identity,
+                change.reason,
+                base64.b64encode(msgspec.msgpack.encode((identity, change))).decode(),
+            )
+            for identity, change in changes.items()
+        }
+        size = sum(len(row[2]) for row in rows.values())
+        if len(rows) > len(self._stored) and (len(rows) > PENDING_ROWS_MAX or size > PENDING_BYTES_MAX):
+            raise TableError(
+                f"{len(rows)} changes of {self._destination} wait for other rows: {next(iter(rows.values()))[1]}.",
+                hint="Write the rows that they need, or drop this constraint in the copy.",
+            )
+        if rows:
+            await self._database.own_table(PENDING, PENDING_COLUMNS)
+        stale = [digest for digest, text in self._stored.items() if digest not in rows or rows[digest][2] != text]
+        for some in _pieces(stale):
+            delete = f"DELETE FROM {PENDING} WHERE destination = ? AND id IN ({', '.join('?' * len(some))})"
+            await self._database.query(delete, self._destination, *some)
+        for some in _pieces([digest for digest, row in rows.items() if self._stored.get(digest) != row[2]]):
+            values = [each for digest in some for each in (self._destination, digest, *rows[digest])]
+            marks = ", ".join(["(?, ?, ?, ?, ?)"] * len(some))
+            await self._database.query(f"INSERT INTO {PENDING} VALUES {marks}", *values)
+        if rows or self._stored:
+            self._facts.put(Fact.PENDING, (), len(rows))
+
+
+async def tables_with_pending(database: Database) -> list[Name]:
+    """Return the tables that have pending changes."""
+    rows = await database.query(f"SELECT sink FROM {OFFSETS} WHERE number = ? AND next > 0", int(Fact.PENDING))
+    return [Name(*msgspec.json.decode(name)) for (name,) in rows]
+
+
+def _pieces(items: list[str]) -> Iterable[list[str]]:
+    return (items[begin : begin + AT_ONCE] for begin in range(0, len(items), AT_ONCE))

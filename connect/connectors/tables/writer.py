@@ -1,0 +1,459 @@
+"""Writes batches into tables, exactly once. The sinks for PostgreSQL and SQLite are this writer with a ``Database``.
+
+A batch is one transaction. It stores the positions, and then for each table it
+
+1. reads the table's definition and the facts about it, so that nothing is cached across other programs' changes;
+2. empties the table if a record begins a new generation, and skips superseded records;
+3. lets the definition follow the source, if that is allowed;
+4. applies the records, together with the changes that are pending from earlier batches.
+
+Several processes may write to one table. They hold a shared lock on it while they only write rows. A transaction that
+must do more is rolled back, and repeated with an exclusive lock.
+"""
+
+import logging
+import re
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import Literal
+
+from ottla.client import ConfigError
+
+from ...connector import Sink
+from ...model import Bad, Batch
+from ..rows import described
+from .applying import Applier, ChangeError
+from .changes import Changes, Decoder, Keying, NeedsColumnsError, UnknownOrderError
+from .column_types import NUMBERS, parse_type
+from .destination import Change, ConflictError, Database, Name, Table, TableError, folded
+from .records import RecordError, Row, Run, Shape, is_envelope, key_order, listed_key, row_at, runs_of, unwrapped
+from .schema import ADD_COLUMNS, Schema, definition
+from .state import (
+    OFFSETS,
+    OFFSETS_COLUMNS,
+    PENDING,
+    Fact,
+    Facts,
+    Pending,
+    Place,
+    Positions,
+    advance_generations,
+    current,
+    tables_with_pending,
+)
+
+log = logging.getLogger("ottla.connect")
+
+PLACEHOLDER = re.compile(r"\{(topic|schema|table)\}")
+REPORT_S = 60.0
+SAMPLES = 200
+"""So many records of a run are compared with their keys, to find the order of the key's columns."""
+
+
+class TableSink(Sink):
+    """The settings that the sinks for databases share."""
+
+    table: str
+    create: bool = False
+    """Whether a missing table is created."""
+    add_columns: bool = False
+    """Whether the table follows the source: columns are added, types widened, and NOT NULL is dropped if it blocks."""
+    key_columns: list[str] = []  # noqa: RUF012
+    """The columns that identify a row, in the order of the record's key. By default the records name them."""
+    truncate: Literal["apply", "skip"] = "apply"
+    """Whether a TRUNCATE of the source deletes the table's rows."""
+    format: Literal["rows", "debezium"] = "rows"
+    """Whether values are rows, or change events in Debezium's envelope."""
+    decimals: Literal["auto", "precise", "string", "double"] = "auto"
+    """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
+
+    checks_topic_ids = applies_truncate = True
+
+    def describe(self, batch: Batch) -> Iterable[str]:
+        """See Sink.describe."""
+        return described(batch, self.table)
+
+
+class _NeedsLockError(Exception):
+    """The transaction needs the exclusive lock of its tables."""
+
+
+class Writer:
+    """Writes the batches of a sink. ``template`` is its setting ``table``. ``skipped`` counts records by the reason."""
+
+    def __init__(self, sink: TableSink, template: Name, *, ignores_case: bool = False) -> None:
+        if unknown := re.search(r"\{\w+\}", PLACEHOLDER.sub("", str(template))):
+            raise ConfigError(f"table has {unknown[0]}.", hint="The placeholders are {topic}, {schema} and {table}.")
+        self.sink, self._template, self._ignores_case = sink, template, ignores_case
+        self.positions = Positions(sink.connector_name, sink.table)
+        self.skipped: Counter[str] = Counter()
+        self.pending: dict[Name, int] = {}  # the number of pending changes
+        self._reported_s: dict[object, float] = {}
+
+    async def open(self, database: Database) -> None:
+        """Check the destination. Raises TableError."""
+        self.database = database
+        async with database.transaction():
+            is_fixed = not PLACEHOLDER.search(str(self._template))
+            if is_fixed and not self.sink.create and await database.describe(self._template) is None:
+                raise no_table(self._template)
+            self.offsets_id = await database.own_table(OFFSETS, OFFSETS_COLUMNS) or 0
+            for name in await tables_with_pending(database):
+                if any(about[1:] == self.positions.owner for about in (await self.facts(name)).all(Fact.TABLE_ID)):
+                    self.pending[name] = 1
+
+    async def facts(self, name: Name) -> Facts:
+        """Read the facts about a table."""
+        return await Facts.load(self.database, self._canonical(name))
+
+    def _canonical(self, name: Name) -> Name:
+        return Name(name.schema, folded(name.table)) if self._ignores_case else name
+
+    def is_replaced(self, facts: Facts, topic: str, table: Table | None) -> bool:
+        """Whether the table to which records of a topic were written has been dropped since."""
+        about = topic, *self.positions.owner
+        known = facts.get(Fact.TABLE_ID, *about)
+        is_restored = table is not None and facts.get(Fact.OFFSETS_ID, *about) != self.offsets_id
+        return bool(known) and known != (table and table.id) and not is_restored
+
+    async def offsets(self, partitions: Iterable[Place]) -> dict[Place, int]:
+        """See Sink.offsets. A topic starts from its beginning if one of its tables was dropped."""
+        wanted, found = set(partitions), dict[Place, int]()
+        for topic in sorted({topic for topic, _ in wanted}):
+            topic_id = self.sink.topic_ids.get(topic, "")
+            async with self.database.transaction():
+                for name in await self.positions.tables(self.database, topic):
+                    await self.database.lock(name, is_exclusive=True)
+                    facts = await self.facts(name)
+                    if self.is_replaced(facts, topic, await self.database.describe(name)):
+                        self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
+                        await self.positions.rewind(self.database, topic, topic_id)
+                        facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
+                        pending = Pending(self.database, facts)
+                        await pending.load()
+                        await pending.store({})
+                        await facts.store(self.database)
+                stored = await self.positions.load(self.database, topic, topic_id)
+            for partition in (number for each, number in wanted if each == topic):
+                self.positions.seen[topic_id, topic, partition] = stored.get(partition, 0)
+                if partition in stored:
+                    found[topic, partition] = stored[partition]
+        return found
+
+    async def write(self, batch: Batch) -> None:
+        """See Sink.write."""
+        try:
+            tables: dict[Name, list[Run]] = {}
+            for records in batch.columns:
+                for run in runs_of(records):
+                    tables.setdefault(self._name(run), []).append(run)
+            await self._commit(tables, batch.ends, is_transformed=batch.read is not None)
+        except RecordError as error:
+            record = next(each for each in batch if (each.topic, each.partition or 0, each.offset or 0) == error.place)
+            raise Bad(record, str(error)) from error
+        for (topic, partition), end in batch.ends.items():
+            self.positions.seen[self.sink.topic_ids.get(topic, ""), topic, partition] = end
+
+    async def retry_pending(self) -> None:
+        """Apply the pending changes whose conflicts other programs have resolved."""
+        for name in list(self.pending):
+            await self._commit({name: []}, {}, is_transformed=False)
+
+    async def _commit(self, tables: Mapping[Name, list[Run]], ends: Mapping[Place, int], is_transformed: bool) -> None:
+        is_exclusive = any(self._canonical(name) in self.pending for name in tables)
+        while True:
+            writes = [_TableWrite(self, name, is_exclusive, is_transformed) for name in sorted(tables)]
+            try:
+                async with self.database.transaction():
+                    for each in writes:
+                        await self.database.lock(each.name, is_exclusive=is_exclusive)
+                    await self.positions.store(self.database, ends, self.sink.topic_ids)
+                    for each in writes:
+                        await each.run(tables[each.name])
+                break
+            except _NeedsLockError:
+                is_exclusive = True
+        for each in writes:
+            self._report(each)
+
+    def _name(self, run: Run) -> Name:
+        header = run.shape.table
+        values = {"topic": run.records.topic} | ({"schema": header.schema, "table": header.table} if header else {})
+        try:
+            name = Name(*(PLACEHOLDER.sub(lambda found: values[found[1]], part) for part in self._template))
+        except KeyError as error:
+            raise TableError(
+                f"records of {run.records.topic} have no header ottla.table, which {{{error.args[0]}}} needs.",
+                hint="Use {topic} in the setting table.",
+            ) from None
+        is_reserved = name.schema.startswith("pg_") or name.schema == "information_schema"
+        if is_reserved or not name.table or folded(name.table) in (OFFSETS, PENDING):
+            raise TableError(f"records of {run.records.topic} cannot be written to {name}.", hint="Change table.")
+        return name
+
+    def warn(self, text: str, subject: object = None) -> None:
+        """Log a warning, but only one a minute about the same subject."""
+        now_s = time.monotonic()
+        if now_s >= self._reported_s.get(subject or text, now_s):
+            self._reported_s[subject or text] = now_s + REPORT_S
+            log.warning("%s: %s", self.sink.connector_name or self.sink.table, text)
+
+    def _report(self, done: "_TableWrite") -> None:
+        """Log what a committed transaction has done."""
+        for line in done.lines:
+            log.info("%s %s", self.sink.connector_name or "the sink", line)
+        for reason, count in (+done.skipped).items():
+            self.skipped[reason] += count
+            total = self.skipped[reason]
+            self.warn(f"skipped {count} {reason} records for {done.name}, {total} in all", (done.name, reason))
+        name = self._canonical(done.name)
+        if done.left:
+            self.pending[name] = len(done.left)
+            reason = next(iter(done.left.values())).reason
+            self.warn(f"{len(done.left)} changes of {done.name} wait in {PENDING}: {reason}", (name, PENDING))
+        elif self.pending.pop(name, 0):
+            log.info("%s has applied all pending changes of %s", self.sink.connector_name or "the sink", done.name)
+
+
+def no_table(name: Name) -> TableError:
+    """Return the error for a table that does not exist."""
+    hint = "Create it, or set create = true."
+    return TableError(f"there is no table {name.table if name.schema == 'public' else name}.", hint=hint)
+
+
+class _TableWrite:
+    """The work of one transaction on one table."""
+
+    def __init__(self, writer: Writer, name: Name, is_exclusive: bool, is_transformed: bool) -> None:
+        self._writer, self._database, self._sink = writer, writer.database, writer.sink
+        self._is_exclusive, self._is_transformed = is_exclusive, is_transformed
+        self.name = name
+        self.lines: list[str] = []
+        self.skipped: Counter[str] = Counter()
+        self.left: dict[str, Change] = {}
+
+    def _exclusively(self, line: str = "") -> None:
+        if not self._is_exclusive:
+            raise _NeedsLockError
+        if line:
+            self.lines.append(line)
+
+    async def run(self, runs: list[Run]) -> None:
+        """Write records, and the pending changes."""
+        self._facts = facts = await self._writer.facts(self.name)
+        table = await self._database.describe(self.name)
+        runs = self._rows(runs, table)
+        table = await self._table(runs, table)
+        if table is None:
+            return
+        self._schema = Schema(self._database, table, may_alter=self._sink.add_columns, altering=self._exclusively)
+        pending = Pending(self._database, facts)
+        if facts.get(Fact.PENDING):
+            self._exclusively()
+        self.left = await pending.load()
+        runs = await self._current(runs)
+        for _, same_key in groupby(runs, lambda run: run.shape.key):
+            await self._write(list(same_key))
+        if self.left and not runs:
+            await self._apply(Changes(self.left))
+        if self.left:
+            self._exclusively()
+        await pending.store(self.left)
+        if facts.changed:
+            self._exclusively()
+            await facts.store(self._database)
+
+    def _rows(self, runs: list[Run], table: Table | None) -> list[Run]:
+        """Return the records in the row format."""
+        if self._sink.format == "debezium":
+            types = {name: column.type for name, column in table.columns.items()} if table else {}
+            decimals = None if self._sink.decimals == "auto" else self._sink.decimals
+            return [rows for run in runs for rows in unwrapped(run, types, self._database.dialect, decimals)]
+        if table is None or not any(all(map(table.column, each)) for each in (("op", "source"), ("schema", "payload"))):
+            for run in filter(is_envelope, runs):
+                hint = 'Set format = "debezium".'
+                raise TableError(f"the records of {run.records.topic} are change events of Debezium.", hint=hint)
+        return runs
+
+    async def _table(self, runs: Sequence[Run], table: Table | None) -> Table | None:
+        """Return the table, which is created if needed. None if there is none, and nothing to write."""
+        for topic in {run.records.topic for run in runs}:
+            if self._writer.is_replaced(self._facts, topic, table):
+                hint = f"The sink restarts, and writes {topic} again from its beginning."
+                raise TableError(f"{self.name} was dropped after the sink had written to it.", hint=hint)
+        if table is None and runs:
+            if not self._sink.create:
+                raise no_table(self.name)
+            found = definition(self._database, self.name, runs, self._sink.key_columns)
+            if found is not None:
+                self._exclusively(f"creates the table {self.name}")
+                await self._database.create(self.name, *found)
+                table = await self._database.describe(self.name)
+        if table is not None and table.name != self.name and PLACEHOLDER.search(self._sink.table):
+            raise TableError(f"SQLite takes {self.name} for the table {table.name}.", hint="Use a sink for each.")
+        return table
+
+    async def _current(self, runs: list[Run]) -> list[Run]:
+        """Begin new generations, and return the records that are still to be written."""
+        facts, table = self._facts, self._schema.table
+        earlier = {about[0] for about in facts.all(Fact.TABLE_ID)}
+        for topic in {run.records.topic for run in runs}:
+            facts.put(Fact.TABLE_ID, (topic, *self._writer.positions.owner), table.id)
+            facts.put(Fact.OFFSETS_ID, (topic, *self._writer.positions.owner), self._writer.offsets_id)
+        origins = len(facts.all(Fact.GENERATION))
+        for run in advance_generations(facts, runs):
+            await self._truncate(run, earlier, origins)
+        kept: list[Run] = []
+        for run in runs:
+            if run.shape.is_truncate and run.shape.table is None:
+                raise RecordError(run.records, 0, "it announces a TRUNCATE, and has no header ottla.table")
+            rest = run if self._sink.truncate == "skip" else current(facts, run)
+            if not run.shape.is_truncate:
+                self.skipped["superseded"] += len(run.records.offsets) - (len(rest.records.offsets) if rest else 0)
+            if rest is not None:
+                kept.append(rest)
+        return kept
+
+    async def _truncate(self, run: Run, earlier: set[str], origins: int) -> None:
+        """Delete all rows. ``earlier`` are the topics of previous batches, and ``origins`` counts their origins."""
+        topic, table = run.records.topic, self._schema.table
+        self._exclusively()
+        if self._sink.truncate == "skip":
+            self._writer.warn(f"the source of {topic} was truncated, and {self.name} keeps its rows", run.records[:2])
+            return
+        if not self.left and await self._database.is_empty(table):
+            return
+        topics = earlier | await self._writer.positions.released_topics(self._database)
+        if topics and topic not in topics:  # all rows are those of other topics
+            return
+        known = self._facts.all(Fact.GENERATION)
+        if len(topics) > 1 or (origins and len(known) > 1):
+            others = sorted(topics) if len(topics) > 1 else sorted("/".join(origin) for origin in known)
+            raise TableError(
+                f"the source of {topic} was truncated, but {self.name} has rows of {' and '.join(others)}.",
+                hint='Set truncate = "skip", or give each of them its own table.',
+            )
+        self.lines.append(f"empties {self.name}, because {topic} begins a new generation")
+        self.left = {}
+        try:
+            async with self._database.transaction():
+                await self._database.delete_all(table)
+        except ConflictError:  # other tables still refer to some rows
+            names = [name for name in table.columns if name in (table.primary_key or run.shape.key)]
+            decoder = self._decoder(Run(Shape(), run.records), Keying(tuple(names), tuple(names)))
+            self.left = dict(map(decoder.deletion, await self._database.keys(table, names)))
+
+    async def _write(self, runs: list[Run]) -> None:
+        """Write records whose keys have the same columns."""
+        followed = None
+        for run in runs:
+            if followed != (run.shape.table, run.records.topic):
+                followed = run.shape.table, run.records.topic
+                await self._schema.follow(run, self._facts, follows_key=not self._sink.key_columns)
+        runs = [run for run in runs if not run.shape.is_truncate]
+        keyings = {topic: self._keying(topic, runs) for topic in {run.records.topic for run in runs}}
+        if runs and await self._copy(runs, keyings):
+            return
+        is_empty = not all(keying.order for keying in keyings.values()) and await self._is_empty()
+        changes = Changes(self.left)
+        for run in runs:
+            await self._decode(run, keyings[run.records.topic], changes, is_empty)
+        await self._apply(changes)
+
+    async def _is_empty(self) -> bool:
+        return await self._database.is_empty(self._schema.table)
+
+    def _keying(self, topic: str, runs: Sequence[Run]) -> Keying:
+        """Return how the records of a topic name their rows. Raises TableError."""
+        table, given, order = self._schema.table, tuple(self._sink.key_columns), runs[0].shape.key
+        names = given or order or table.primary_key
+        if not names:
+            raise TableError(f"{self.name} has no primary key.", hint="Add one, or set key_columns.")
+        if missing := [name for name in names if table.column(name) is None]:
+            hint = "Add it, or set key_columns to the columns that identify a row."
+            raise TableError(f"{self.name} has no column {', '.join(missing)}, which is part of the key.", hint=hint)
+        if order or given or len(names) == 1:
+            return Keying(names, order or names)
+        known = self._facts.key(topic)
+        if sorted(map(folded, known)) == sorted(map(folded, names)):
+            return Keying(known, known)
+        kinds = {name: parse_type(self._database.key_type(table.columns[name])) for name in names}
+        numbers = {name for name, kind in kinds.items() if kind and kind.name in NUMBERS and not kind.is_array}
+        samples = _samples([run for run in runs if run.records.topic == topic], len(names))
+        learned = key_order(names, samples, numbers)
+        if learned:
+            self._facts.put_key(topic, learned)
+        return Keying(names, tuple(learned or ()))
+
+    def _decoder(self, run: Run, keying: Keying) -> Decoder:
+        decoder = Decoder(self._database, self._schema.table, run.shape, keying, self._writer.warn)
+        decoder.adds_columns, decoder.is_transformed = self._sink.add_columns, self._is_transformed
+        return decoder
+
+    async def _copy(self, runs: Sequence[Run], keyings: Mapping[str, Keying]) -> bool:
+        """Try the fast path."""
+        keying, table = keyings[runs[0].records.topic], self._schema.table
+        is_uniform = len(keyings) == 1 and all(run.shape == runs[0].shape for run in runs)
+        if self.left or not is_uniform or set(keying.names) != set(table.primary_key):
+            return False
+        decoder = self._decoder(runs[0], keying)
+        try:
+            return await self._database.copy(table, runs, lambda keys: [decoder.tombstone(key)[1] for key in keys])
+        except (ValueError, UnknownOrderError):  # which the general path explains
+            return False
+
+    async def _decode(self, run: Run, keying: Keying, changes: Changes, is_empty: bool) -> None:
+        while True:
+            try:
+                return changes.add(run, self._decoder(run, keying), is_empty=is_empty)
+            except NeedsColumnsError as error:
+                run = Run(run.shape, run.records.part(slice(error.index, None)))
+                await self._schema.add_fields(run, error.values)
+            except UnknownOrderError:
+                raise TableError(
+                    f"a key of {run.records.topic} lists {', '.join(keying.names)} in an order that is not known.",
+                    hint="Set key_columns to these columns in the order of the key. That of postgres-source is the "
+                    "order of the columns in the source's table.",
+                ) from None
+
+    async def _apply(self, changes: Changes) -> None:
+        while True:
+            applier = Applier(self._database, self._schema.table)
+            try:
+                async with self._database.transaction():
+                    self.left = await applier.apply(changes.by_row)
+                break
+            except ChangeError as failed:
+                await self._explain(failed, changes)
+        for identity in applier.absent:
+            change = changes.by_row[identity]
+            if change.is_obsolete:
+                self.skipped["obsolete"] += 1
+            else:
+                why = f"it lacks {', '.join(change.lacks)}, and {self.name} has no row to update"
+                if identity in changes.origins:
+                    raise RecordError(*changes.origins[identity], why)
+                change.reason, self.left[identity] = why, change
+
+    async def _explain(self, failed: ChangeError, changes: Changes) -> None:
+        """Remove the cause of a refusal, or raise the error that says whose fault it is."""
+        change, error = changes.by_row[failed.identity], failed.error
+        if change.is_typed and error.null_in in self._schema.table.columns:
+            return await self._schema.allow_null(error.null_in)
+        if error.is_type and change.is_mistyped:
+            hint = "Give the columns the types of the source" + ("." if self._sink.add_columns else f", {ADD_COLUMNS}")
+            raise TableError(f"{self.name} cannot store a row of the source: {error}.", hint=hint) from error
+        if failed.identity not in changes.origins:
+            hint = f"Change the table, or delete the row {failed.identity} from {PENDING}."
+            raise TableError(f"{self.name} refuses a pending change: {error}.", hint=hint) from error
+        shown = self.name if PLACEHOLDER.search(self._sink.table) else self._sink.table
+        raise RecordError(*changes.origins[failed.identity], f"{shown} cannot have it: {error}") from error
+
+
+def _samples(runs: Sequence[Run], count: int) -> Iterator[tuple[list[str], Row]]:
+    for _, records in runs:
+        for index, key in enumerate(records.keys[:SAMPLES]):
+            if parts := listed_key(key, count):
+                yield parts, {} if records.values[index] is None else row_at(records, index)
