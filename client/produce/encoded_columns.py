@@ -1,7 +1,8 @@
 """The encoding of records that are sent together, as one list for each field."""
 
 from collections.abc import Callable, Iterable, Sequence
-from operator import add
+from itertools import repeat
+from operator import add, is_
 from typing import Any, NamedTuple, TypeVar
 
 from ottla.log.batch.records import Header
@@ -85,7 +86,10 @@ def encode_columns(encoding: Encoding | None, given: OutgoingColumns, now_ms: Ca
     sizes = _sizes(values, "value")
     if keys is not None:
         sizes = list(map(add, sizes, _sizes(keys, "key")))
-    if fields is not None:
+    if fields is not None and _is_shared(fields):
+        shared = sum(header_size(*one) for one in fields[0])
+        sizes = [size + shared for size in sizes]
+    elif fields is not None:
         sizes = [size + sum(header_size(*one) for one in some) for size, some in zip(sizes, fields, strict=True)]
     largest = max(sizes, default=0)
     is_framed = Unframed not in set(map(type, values)) | set(map(type, keys or ()))
@@ -101,7 +105,14 @@ def _same_length(what: str, column: Iterable[T], values: list[Any]) -> list[T]:
 
 
 def _headers(headers: list[HeadersLike]) -> list[tuple[Header, ...]] | None:
-    return [header_list(some) for some in headers] if any(headers) else None
+    if not any(headers):
+        return None
+    return [header_list(headers[0])] * len(headers) if _is_shared(headers) else [header_list(some) for some in headers]
+
+
+def _is_shared(headers: Sequence[HeadersLike]) -> bool:
+    """Return whether all records have the same object as their headers, which is then checked only once."""
+    return all(map(is_, headers, repeat(headers[0])))
 
 
 def _intercepted(

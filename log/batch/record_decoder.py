@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from ..errors import CorruptBatch
 from ..model import Offset
 from .batch_format import Header
+from .record_encoder import NO_HEADERS
 from .varints import VARINTS, decode_varint
 
 RowT = TypeVar("RowT", bound=tuple[Any, ...])
@@ -265,6 +266,8 @@ def _one_by_one(
     begun = previous + 1  # the offset deltas from here to ``previous`` have no gap, and are added together
     before = len(columns.headers)
     columns.headers += repeat((), count)
+    headers: tuple[Header, ...] = ()
+    header_bytes = NO_HEADERS
     for index in range(before, before + count):
         length = data[position]
         if length < 0x80:
@@ -319,10 +322,14 @@ def _one_by_one(
         else:
             value, position = _nullable_bytes(data, position)
             add_value(value)
-        if data[position]:
-            columns.headers[index], position = _headers(data, position)
-        else:
+        if not data[position]:
             position += 1
+        elif data[position:end] == header_bytes:  # successive records often have the same headers
+            columns.headers[index], position = headers, position + len(header_bytes)
+        else:
+            start = position
+            headers, position = _headers(data, position)
+            columns.headers[index], header_bytes = headers, data[start:position]
         # This one comparison covers every slice above: a short slice leaves position beyond the end. An odd length is
         # negative.
         if position != end or length & 1 or not previous < offset <= last:

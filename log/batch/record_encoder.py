@@ -118,9 +118,13 @@ def _of_any_size(
     heads = list(map(b"".join, zip(*fields)))  # noqa: B905 - some have no end
     sizes = [head + content + 1 for head, content in zip(map(len, heads), map(len, contents), strict=True)]
     tails = [NO_HEADERS] * count
+    last, tail, extra = None, NO_HEADERS, 0
     for index, some in headers.items():
-        tails[index] = _headers(some)
-        sizes[index] += len(tails[index]) - 1
+        if some is not last:  # successive records often share their headers
+            last, tail = some, _headers(some)
+            extra = len(tail) - 1
+        tails[index] = tail
+        sizes[index] += extra
     parts: list[Any] = [b""] * (4 * count)
     parts[::4], parts[1::4], parts[2::4], parts[3::4] = _encoded(sizes), heads, contents, tails
     return parts
