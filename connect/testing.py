@@ -6,19 +6,29 @@ await check_sink(People, [Record("people", b'{"id": 1}', b"1")], read_table)
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from itertools import count
 from typing import Any
+
+from ottla.client import ConfigError
 
 from .connector import Sink, Source
 from .model import Bad, Batch, Record, Records
 from .tasks.calls import call
 from .tasks.encoding import encoded, position_of, position_value, unit_key
-from .tasks.sink_task import SinkTask
-from .tasks.source_task import SourceTask
+from .tasks.ledger import SourceOutputs
+from .tasks.sink_task import Place, SinkTask, stores_offsets
+from .tasks.source_task import SILENT, SourceTask
+from .tasks.transforms import UNCHANGED, Transform
 
 IDLE_TURNS = 20
 STEP_S = 0.001
 INTERRUPTIONS_MAX = 2_000
+ATTEMPTS = 2
+"""How often a sink is started while its destination refuses."""
+OLD_ID, NEW_ID = "AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"
+"""The ids of the topics of a sink, before and after they are created again."""
 
 Seen = tuple[str, bytes | None, bytes | None]
 """The topic, key and value of a record."""
@@ -75,8 +85,12 @@ class MemoryOutputs:
 
     def savepoint(self) -> Callable[[], None]:
         """See SourceOutputs.savepoint."""
-        count = len(self.records)
-        return lambda: self.records.__delitem__(slice(count, None))
+        length = len(self.records)
+
+        def roll_back() -> None:
+            del self.records[length:]
+
+        return roll_back
 
     async def room(self) -> None:
         """See SourceOutputs.room."""
@@ -89,10 +103,11 @@ async def read_source(source: Source, ledger: MemoryLedger | None = None) -> lis
     return ledger.seen
 
 
-def _source_task(source: Source, ledger: MemoryLedger) -> SourceTask:
-    return SourceTask(
-        source, ledger, lambda outputs, bad: outputs.send(Record("dead", str(bad))), again_s=STEP_S, quiet_commit_s=0
-    )
+def _source_task(source: Source, ledger: MemoryLedger, transform: Transform = UNCHANGED) -> SourceTask:
+    def bury(outputs: SourceOutputs, bad: Bad) -> None:
+        outputs.send(Record("dead", str(bad)))
+
+    return SourceTask(source, ledger, bury, transform, again_s=STEP_S, quiet_commit_s=0)
 
 
 async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool:
@@ -103,20 +118,27 @@ async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool
         await asyncio.sleep(0 if turns % 5 else STEP_S)
         turns += 1
         quiet = quiet + 1 if task.is_idle else 0
-        if running.done() or turns == interrupt_at:
+        is_silent = SILENT in task.progress.waiting
+        if running.done() or turns == interrupt_at or is_silent:
             break
     running.cancel()
     await asyncio.wait([running])
     if not running.cancelled() and (error := running.exception()) is not None:
         raise error
+    assert not is_silent, "read neither ends nor yields CaughtUp, so the lag of this source would only grow"
     return quiet < IDLE_TURNS
 
 
-async def check_source(make: Callable[[], Source], *, every: int = 1) -> list[Seen]:
+async def check_source(
+    make: Callable[[], Source], *, every: int = 1, recreate: Callable[[], Awaitable[object]] | None = None
+) -> list[Seen]:
     """Check that a source loses and repeats nothing if it is killed at any moment, or at every tenth with ``every=10``.
 
-    ``make`` creates the source anew. The data must not change meanwhile. Returns the records. Raises
-    AssertionError, which names the first difference.
+    The same must hold if one record is refused, with both values of ``errors.tolerance``. ``make`` creates the source
+    anew. The data must not change meanwhile, except by ``recreate``, which is called last and replaces the origin, such
+    as a table, by another of the same name. The source must then read all of it, or raise an error.
+
+    Returns the records; dead letters have the topic ``dead``. Raises AssertionError, which names the first difference.
     """
     expected = await read_source(make())
     for moment in range(1, INTERRUPTIONS_MAX, every):
@@ -127,7 +149,49 @@ async def check_source(make: Callable[[], Source], *, every: int = 1) -> list[Se
         assert is_same, f"killed at moment {moment}: {_difference(found, expected)}"
         if not interrupted:
             break
+    for tolerance in ("all", "none"):
+        await _check_refusal(make, expected, tolerance)
+    if recreate is not None:
+        await _check_recreated_origin(make, recreate)
     return expected
+
+
+async def _check_refusal(make: Callable[[], Source], expected: list[Seen], tolerance: str) -> None:
+    """Refuse the record in the middle once. It must be a dead letter, or come when the source is started again."""
+    numbers, refused = count(), list[Seen]()
+
+    def refuse(record: Record) -> list[Record]:
+        if next(numbers) == len(expected) // 2:
+            refused.append((record.topic, encoded(record.key), encoded(record.value)))
+            raise Bad(record, "refused")
+        return [record]
+
+    ledger, source = MemoryLedger(), make()
+    before, source.errors_tolerance = source.errors_tolerance, tolerance
+    task = _source_task(source, ledger, refuse)
+    source.errors_tolerance = before
+    with suppress(ConfigError):  # any other cause comes again below
+        await _until_idle(task)
+    found = await read_source(make(), ledger)
+    if tolerance == "all" and refused:
+        expected = [*expected, ("dead", None, b"refused")]
+        found += refused
+    is_same = sorted(found, key=repr) == sorted(expected, key=repr)
+    assert is_same, f"after a bad record with errors.tolerance={tolerance}: {_difference(found, expected)}"
+
+
+async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable[[], Awaitable[object]]) -> None:
+    ledger = MemoryLedger()
+    before = len(await read_source(make(), ledger))
+    await recreate()
+    try:
+        found = (await read_source(make(), ledger))[before:]
+    except AssertionError:
+        raise
+    except Exception:  # it stops and says why
+        return
+    missing = [each for each in await read_source(make()) if each not in found]
+    assert not missing, f"the origin was created again, and the source went on from its position: missing {missing[:3]}"
 
 
 def _difference(found: Sequence[Any], expected: Sequence[Any]) -> str:
@@ -136,22 +200,51 @@ def _difference(found: Sequence[Any], expected: Sequence[Any]) -> str:
     return f"missing {missing[:3]}, repeated or new {more[:3]}"
 
 
+@dataclass
+class _Cluster:
+    """What survives when a sink is killed."""
+
+    topic_id: str = OLD_ID
+    committed: dict[Place, int] = field(default_factory=dict)
+    suspects: list[Record] = field(default_factory=list)
+    letters: dict[tuple[Place, int | None], str] = field(default_factory=dict)  # the reasons, by place and offset
+
+
 class _MemoryInputs:
-    def __init__(self, records: Sequence[Record], committed: dict[tuple[str, int], int], size: int) -> None:
+    """See SinkInputs and TrackedInputs. After ``is_cut`` is set, nothing is stored any more."""
+
+    def __init__(self, records: Sequence[Record], cluster: _Cluster, size: int) -> None:
         self._records = list(records)
-        self._committed = committed
+        self._cluster = cluster
         self._size = size
         self.is_cut = False
 
     async def begin(self, sink: Sink) -> None:
         """Skip what is committed, or what the destination has."""
+        cluster = self._cluster
         places = {_place(record): 0 for record in self._records}
-        begins = {**places, **self._committed, **await call(sink.offsets, list(places))}
+        sink.topic_ids = {topic: cluster.topic_id for topic, _ in places}
+        stored = await call(sink.offsets, list(places))
+        passed = [each for each in cluster.suspects if (each.offset or 0) < stored.get(_place(each), 0)]
+        await self.bury([Bad(each, "passed") for each in passed])
+        if not self.is_cut:
+            cluster.suspects = []
+        begins = {**places, **cluster.committed, **stored}
         self._records = [record for record in self._records if (record.offset or 0) >= begins[_place(record)]]
 
-    @property
-    def is_idle(self) -> bool:
-        return not self._records
+    def is_behind(self) -> bool:
+        return bool(self._records)
+
+    def wrote(self, ends: Mapping[Place, int]) -> None:
+        pass  # records that come again after the destination's offset do no harm here
+
+    async def suspect(self, records: Sequence[Record]) -> None:
+        if not self.is_cut:
+            self._cluster.suspects = list(records)
+
+    async def bury(self, bad: list[Bad]) -> None:
+        if not self.is_cut:
+            self._cluster.letters |= {(_place(each.record), each.record.offset): str(each) for each in bad}
 
     async def read(self) -> Batch:
         while not self._records:  # noqa: ASYNC110
@@ -162,7 +255,7 @@ class _MemoryInputs:
     async def commit(self, ends: Mapping[tuple[str, int], int]) -> None:
         await asyncio.sleep(0)
         if not self.is_cut:
-            self._committed |= ends
+            self._cluster.committed |= ends
 
 
 def _place(record: Record) -> tuple[str, int]:
@@ -176,25 +269,83 @@ async def check_sink(
     *,
     batch: int = 3,
     every: int = 1,
+    dead_letters: Sequence[Record] = (),
+    fault: Callable[[], AbstractAsyncContextManager[object]] | None = None,
+    recreated: Sequence[Record] = (),
 ) -> Any:
     """Check that a sink stores all records if it is killed at any moment, or at every tenth with ``every=10``.
 
     ``read`` returns what the destination has, and empties it. The result must be the same each time; for a destination
     in which records may come twice, return a set. Returns that result. Raises AssertionError.
+
+    * ``dead_letters``: those of ``records`` that must become dead letters. No other may.
+    * ``fault``: a context in which the destination refuses all writes. That must make no dead letter, and lose nothing.
+    * ``recreated``: the records of the topics after they were created again. All must be written, unless the framework
+      stops this kind of sink. A sink with ``checks_topic_ids`` is checked for that without them, too.
     """
     numbered = _numbered(records)
-    expected: Any = None
-    for moment in [None, *range(1, INTERRUPTIONS_MAX, every)]:
-        committed: dict[tuple[str, int], int] = {}
-        is_done = await _write(make(), _MemoryInputs(numbered, committed, batch), moment)
-        await _write(make(), _MemoryInputs(numbered, committed, batch), None)
+    letters = {(_place(each), each.offset) for each in dead_letters}
+
+    async def finish(cluster: _Cluster, when: str) -> Any:
+        await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
         found = await read()
-        if moment is None:
-            expected = found
+        refused = {place: why for place, why in cluster.letters.items() if place not in letters}
+        assert not refused, f"{when}: the sink refused records: {refused}"
+        assert letters <= cluster.letters.keys(), f"{when}: no dead letters for {letters - cluster.letters.keys()}"
+        return found
+
+    expected = await finish(_Cluster(), "without a failure")
+    for moment in range(1, INTERRUPTIONS_MAX, every):
+        cluster = _Cluster()
+        is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), moment)
+        found = await finish(cluster, f"killed at moment {moment}")
         assert found == expected, f"killed at moment {moment}: {found!r:.500} instead of {expected!r:.500}"
-        if moment is not None and is_done:
+        if is_done:
             break
+    if fault is not None:
+        cluster = _Cluster()
+        async with fault():
+            for _ in range(ATTEMPTS):
+                with suppress(Exception):  # the sink is held
+                    await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
+        found = await finish(cluster, "while the destination refused")
+        assert found == expected, f"after the destination refused: {found!r:.500} instead of {expected!r:.500}"
+    await _check_recreated_topics(make, numbered, recreated, read, batch)
     return expected
+
+
+async def _check_recreated_topics(
+    make: Callable[[], Sink],
+    old: Sequence[Record],
+    new: Sequence[Record],
+    read: Callable[[], Awaitable[Any]],
+    batch: int,
+) -> None:
+    sink = make()
+    if sink.identifies_by_offset or (stores_offsets(sink) and not sink.checks_topic_ids):
+        return  # the framework stops it
+    if not new and not sink.checks_topic_ids:
+        return
+    await _write(sink, _MemoryInputs(old, _Cluster(), batch), None)
+    sink, places = make(), list({_place(record) for record in old})
+    sink.topic_ids = {topic: NEW_ID for topic, _ in places}
+    try:
+        await call(sink.open)
+        stale = {place: offset for place, offset in (await call(sink.offsets, places)).items() if offset}
+    finally:
+        await call(sink.close)
+    await _write(make(), _MemoryInputs(_numbered([replace(each) for each in new]), _Cluster(NEW_ID), batch), None)
+    found = await read()
+    assert not stale, f"the topic was created again, and offsets returns those of the old one: {stale}"
+    if new:
+        await _write(
+            make(), _MemoryInputs(_numbered([replace(each) for each in (*old, *new)]), _Cluster(), batch), None
+        )
+        expected = await read()
+        assert found == expected, (
+            f"the topic was created again: {found!r:.500} instead of {expected!r:.500}. If the destination recognizes "
+            "records by their offsets, set identifies_by_offset."
+        )
 
 
 def _numbered(records: Sequence[Record]) -> list[Record]:
@@ -215,16 +366,13 @@ async def _write(sink: Sink, inputs: _MemoryInputs, interrupt_at: int | None) ->
         await inputs.begin(opened)
         yield inputs
 
-    async def bury(bad: list[Bad]) -> None:
-        raise AssertionError(f"the sink refused records: {bad}")
-
-    task = SinkTask(sink, join, bury)
+    task = SinkTask(sink, join, inputs.bury)
     running = asyncio.create_task(task.run())
     turns = 0
-    while not running.done() and turns != interrupt_at and not (inputs.is_idle and task.is_idle):
+    while not running.done() and turns != interrupt_at and not task.is_idle:
         await asyncio.sleep(0 if turns % 5 else STEP_S)
         turns += 1
-    is_done = inputs.is_idle and task.is_idle
+    is_done = task.is_idle
     inputs.is_cut = not is_done
     running.cancel()
     await asyncio.wait([running])

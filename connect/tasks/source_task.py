@@ -24,6 +24,7 @@ AGAIN_S = 1.0
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Sources are not resumed while so many items, or bytes, wait."""
 THREADS = 8
+SILENT = "the source to yield a record or CaughtUp"
 
 Bury = Callable[[SourceOutputs, Bad], None]
 
@@ -117,7 +118,7 @@ class SourceTask:
         since_s = self.progress.now_s() - SLOW_S
         silent = (key for key, asked_s in self._asked_s.items() if asked_s <= since_s and key not in self._quiet)
         is_silent = any(not self.progress.is_waiting(key) for key in silent)
-        self.progress.wait_for("read", "the source to yield a record or CaughtUp" if is_silent else "")
+        self.progress.wait_for("read", SILENT if is_silent else "")
         return self.is_idle
 
     # --- reading -----------------------------------------------------------------------------------------------------

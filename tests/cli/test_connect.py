@@ -92,10 +92,9 @@ def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster,
     finally:
         process.terminate()
         process.communicate(timeout=30)
-    assert letter.value == b"X" * 500_000
+    assert letter.value == b"X" * 2_000_000
     said = {name.removeprefix("__connect.errors."): value for name, value in letter.headers}
     assert said["exception.message"] == b"the record has 2000000 bytes, and large has max.message.bytes=1048588"
-    assert said["value.bytes"] == b"2000000"
     assert said["source.unit"]
 
 

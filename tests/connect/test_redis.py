@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Batch, Record
+from ottla.connect import Batch, DestinationError, Record
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink, check_source, read_source
 from tests.client.time_limit import limited
@@ -74,7 +74,6 @@ async def test_a_killed_sink_loses_and_repeats_nothing(url: str) -> None:
 @limited
 async def test_an_entry_that_the_server_has_no_memory_for_comes_later(url: str) -> None:
     from redis.asyncio import Redis
-    from redis.exceptions import ResponseError
 
     from ottla.connect.connectors.redis import RedisSink
 
@@ -86,7 +85,7 @@ async def test_an_entry_that_the_server_has_no_memory_for_comes_later(url: str) 
     async with Redis.from_url(url) as client:
         used = (await client.info("memory"))["used_memory"]
         await client.config_set("maxmemory", used + 1_000_000)
-        with pytest.raises(ResponseError, match="maxmemory"):
+        with pytest.raises(DestinationError, match="maxmemory"):
             await sink.write(batch)
         await client.config_set("maxmemory", 0)
         await sink.write(batch)
