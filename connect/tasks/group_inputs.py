@@ -158,7 +158,7 @@ class CheckedInputs(GroupInputs):
 
     async def watch(self, missing: Sequence[str]) -> None:
         """Commit the positions of an idle sink. Close the consumer between two batches if a missing topic appears."""
-        while not (self._has_new_topic and self._is_fetching):
+        while not (self._has_new_topic and self._is_fetching) and not self._consumer.closed:
             await asyncio.sleep(LOOK_S / 100 if self._has_new_topic else LOOK_S)
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
                 if self._is_fetching:
@@ -207,9 +207,8 @@ async def _existing(client: Client, topics: Sequence[str]) -> list[str]:
     found = []
     for topic in topics:
         with suppress(TopicNotFound):
-            if client.cluster.known_topic(topic) is not None:
-                await client.cluster.topic(topic)
-                found.append(topic)
+            await client.cluster.topic(topic, timeout_s=0)
+            found.append(topic)
     return found
 
 

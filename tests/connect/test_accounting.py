@@ -231,6 +231,12 @@ async def test_a_sink_writes_the_topics_that_exist_and_waits_for_the_others(clie
         assert (sink.values, task.progress.waiting) == ([b"a", b"b"], "")
 
 
+@limited
+async def test_a_sink_does_not_wait_for_a_topic_that_cannot_exist(servers, name):
+    with pytest.raises(ConfigError, match="name of a topic is wrong"):
+        await run([of(name, Appending(), ["a b"])], ",".join(servers))
+
+
 # --- dead letters ----------------------------------------------------------------------------------------------------
 
 

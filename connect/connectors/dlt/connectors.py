@@ -9,7 +9,7 @@ from typing import Any
 from ottla.client import ConfigError
 
 from ...connector import Sink, Source
-from ...model import Batch
+from ...model import Batch, CaughtUp
 from ..singer.reading import read_tap
 from ..singer.writing import messages, run_target
 
@@ -43,6 +43,8 @@ class DltSource(Source):
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Any]:
         """See Source.read."""
         loop = asyncio.get_running_loop()
+        if self._due_s:  # the last run has read everything
+            yield CaughtUp()
         await asyncio.sleep(self._due_s - loop.time())
         files = {"config": {"resource": self.resource, "path": sys.path}}  # it may be beside the configuration
         async for item in read_tap(self._command, files, position, self.topic, self.silence_s):
@@ -66,6 +68,8 @@ class DltSink(Sink):
     """A batch ends so many seconds after its first record."""
     records: int = 100_000
     """A batch has at most so many records."""
+    timeout_s: float = 3600.0
+    """A batch that is not written after so many seconds has failed."""
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -75,7 +79,7 @@ class DltSink(Sink):
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
         config = {"destination": self.destination, "dataset": self.dataset}
-        await run_target(self._command, config, list(self.describe(batch)))
+        await run_target(self._command, config, list(self.describe(batch)), self.timeout_s)
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""

@@ -12,7 +12,7 @@ from aiohttp import ClientSession, ClientTimeout
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import Record
+from ...model import CaughtUp, Record
 from ...secrets import Secret
 from .fields import find, text_at
 from .session import check_url, failed, session
@@ -57,8 +57,10 @@ class HttpPollSource(Source):
         if hasattr(self, "_session"):
             await self._session.close()
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[list[Record]]:
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[list[Record] | CaughtUp]:
         """See Source.read."""
+        if self._due_s:  # the last request has read everything
+            yield CaughtUp()
         await asyncio.sleep(self._due_s - asyncio.get_running_loop().time())
         while True:
             url = self.url.replace(CURSOR, quote(self.start if position is None else position, safe=""))

@@ -17,6 +17,8 @@ from ...secrets import Secret
 from .fields import text_at
 
 BYTES_MAX = 1 << 20
+BUFFER_BYTES = 64 << 20
+"""While bodies of so many bytes are not stored yet, further requests get 503."""
 HEADERS = ("content-type", "user-agent", "idempotency-key")
 """These headers of a request become headers of its record, and those that begin with ``x-``."""
 
@@ -55,6 +57,7 @@ class HttpSource(Source):
         self._waiting: asyncio.Queue[_Request] = asyncio.Queue()
         self._unconfirmed: deque[tuple[int, _Request]] = deque()
         self._is_reading = False
+        self._pending_bytes = 0
         application = web.Application(client_max_size=BYTES_MAX)
         application.router.add_post(self.path, self._take)
         self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=1)
@@ -94,6 +97,9 @@ class HttpSource(Source):
                 raise web.HTTPBadRequest(text=f"The body has no {self.key}.\n")
         if not self._is_reading:
             raise web.HTTPServiceUnavailable(text="The connector does not read yet.\n")
+        if self._pending_bytes >= BUFFER_BYTES:
+            raise web.HTTPServiceUnavailable(text="Too many records wait to be stored. Send it again later.\n")
+        self._pending_bytes += len(body)
         stored = asyncio.get_running_loop().create_future()
         self._waiting.put_nowait(_Request(Record(self.topic, body, key, headers), stored))
         try:
@@ -127,5 +133,6 @@ class HttpSource(Source):
         """See Source.confirm."""
         while self._unconfirmed and self._unconfirmed[0][0] <= position:
             _, request = self._unconfirmed.popleft()
+            self._pending_bytes -= len(request.record.value)
             if not request.stored.done():
                 request.stored.set_result(None)

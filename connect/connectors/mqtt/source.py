@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+import threading
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Any
@@ -19,6 +20,8 @@ from ...secrets import Secret
 PORTS = {"mqtt": 1883, "mqtts": 8883}
 REFUSED = {"Bad user name or password", "Not authorized", "Unsupported protocol version", "Client identifier not valid"}
 """Reasons of a broker that time does not mend."""
+BUFFER_BYTES, MESSAGE_BYTES = 16 << 20, 500
+"""The connection is not read while messages of so many bytes wait. Each takes some memory beside its payload."""
 
 
 class MqttSource(Source):
@@ -43,7 +46,9 @@ class MqttSource(Source):
             raise ConfigError("url is not the address of an MQTT broker.", hint="It has the form mqtt://HOST:1883.")
         self._loop = asyncio.get_running_loop()
         self._waiting: asyncio.Queue[MQTTMessage | Exception | None] = asyncio.Queue()  # None: connected
-        self._is_connected = False
+        self._is_connected = self._is_closed = False
+        self._room = threading.Condition()
+        self._waiting_bytes = 0
         self._unconfirmed: deque[tuple[int, MQTTMessage]] = deque()
 
     async def _connect(self, client: str) -> None:
@@ -63,13 +68,16 @@ class MqttSource(Source):
             self._mqtt.username_pw_set(unquote(address.username), unquote(address.password or ""))
         self._mqtt.on_connect = self._connected
         self._mqtt.on_disconnect = lambda *about: self._came(ConnectionError(f"the MQTT broker has gone: {about[-2]}"))
-        self._mqtt.on_message = lambda _client, _data, message: self._came(message)
+        self._mqtt.on_message = lambda _client, _data, message: self._received(message)
         await asyncio.to_thread(self._mqtt.connect, address.hostname or "", address.port or PORTS[address.scheme])
         self._mqtt.loop_start()
 
     async def close(self) -> None:
         """See Connector.close."""
         if hasattr(self, "_mqtt"):
+            with self._room:
+                self._is_closed = True
+                self._room.notify()
             self._mqtt.on_disconnect = None
             self._mqtt.disconnect()
             await asyncio.to_thread(self._mqtt.loop_stop)
@@ -82,6 +90,13 @@ class MqttSource(Source):
         else:
             client.subscribe([(name, 1) for name in self.filters])
             self._came(None)
+
+    def _received(self, message: MQTTMessage) -> None:
+        """Wait for room, in the client's thread. A broker does not limit the messages of QoS 0 that it sends."""
+        with self._room:
+            self._room.wait_for(lambda: self._waiting_bytes < BUFFER_BYTES or self._is_closed)
+            self._waiting_bytes += len(message.payload) + MESSAGE_BYTES
+        self._came(message)
 
     def _came(self, news: MQTTMessage | Exception | None) -> None:
         """Pass something from the client's thread to the source."""
@@ -110,6 +125,9 @@ class MqttSource(Source):
                 continue
             if isinstance(news, Exception):
                 raise news
+            with self._room:
+                self._waiting_bytes -= len(news.payload) + MESSAGE_BYTES
+                self._room.notify()
             number += 1
             self._unconfirmed.append((number, news))
             yield Record(self.topic, bytes(news.payload), news.topic, position=number)

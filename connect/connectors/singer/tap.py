@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from ...connector import Source
+from ...model import CaughtUp
 from .program import settings_of
 from .reading import read_tap
 
@@ -39,6 +40,8 @@ class SingerTap(Source):
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Any]:
         """See Source.read."""
         loop = asyncio.get_running_loop()
+        if self._due_s:  # the last run has read everything
+            yield CaughtUp()
         await asyncio.sleep(self._due_s - loop.time())
         async for item in read_tap(shlex.split(self.command), self._files, position, self.topic, self.silence_s):
             yield item

@@ -25,6 +25,8 @@ class SingerTarget(Sink):
     """A batch ends so many seconds after its first record."""
     records: int = 50_000
     """A batch has at most so many records."""
+    timeout_s: float = 3600.0
+    """A batch that is not written after so many seconds has failed."""
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -33,7 +35,7 @@ class SingerTarget(Sink):
 
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
-        await run_target(shlex.split(self.command), self._config, list(self.describe(batch)))
+        await run_target(shlex.split(self.command), self._config, list(self.describe(batch)), self.timeout_s)
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""

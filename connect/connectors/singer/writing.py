@@ -1,5 +1,6 @@
 """Writes records as a target reads them."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -12,12 +13,18 @@ from .program import running
 TYPES = {bool: "boolean", int: "integer", float: "number", str: "string", list: "array", dict: "object"}
 
 
-async def run_target(command: Sequence[str], config: Mapping[str, Any], lines: Sequence[str]) -> None:
-    """Run a target for these messages, until it ends. Raises RuntimeError if it fails."""
+async def run_target(
+    command: Sequence[str], config: Mapping[str, Any], lines: Sequence[str], timeout_s: float | None = None
+) -> None:
+    """Run a target for these messages, until it ends. Raises RuntimeError if it fails, or TimeoutError."""
     if lines:
         async with running(command, {"config": config}) as program:
-            await program.feed("\n".join([*lines, ""]).encode())
-            await program.finished()
+            try:
+                async with asyncio.timeout(timeout_s):
+                    await program.feed("\n".join([*lines, ""]).encode())
+                    await program.finished()
+            except TimeoutError:
+                raise TimeoutError(f"the target has not written a batch within {timeout_s} s") from None
 
 
 def messages(records: Sequence[Record], keys: Sequence[str]) -> Iterator[str]:

@@ -134,6 +134,21 @@ def test_a_stuck_connector_delays_no_other_one_and_a_killed_one_starts_again(
     until(lambda: not Path(f"/proc/{stuck}").exists(), worker.said)
 
 
+def test_a_sink_says_that_it_waits_for_its_topic(
+    servers: LocalCluster, home: Path, worker: RunningWorker, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = home / "early.toml"
+    path.write_text('[early]\nuse = "files-sink"\ntopics = ["later"]\ndirectory = "early"\n')
+    assert ottla(servers, "apply", str(path), "--yes") == 0
+    (task,) = until(lambda: [each for each in worker.tasks("early") if "waiting" in each], worker.said)
+    assert (task["state"], task["waiting"]) == ("RUNNING", "the topic later to be created")
+    assert 'ottla_connect_waiting{connector="early",task="0"} 1.0' in worker.page("/metrics")
+    assert ottla(servers, "show", "early") == 0
+    assert "Task 0 is waiting for the topic later to be created." in capsys.readouterr().out
+    until(lambda: "early is waiting for the topic later to be created." in worker.said(), worker.said)
+    assert ottla(servers, "rm", "early", "--yes") == 0
+
+
 def test_a_task_runs_in_another_python_and_begins_anew_when_it_needs_too_much_memory(
     servers: LocalCluster, home: Path, worker: RunningWorker
 ) -> None:
