@@ -29,5 +29,8 @@ async def database(url: str) -> AsyncIterator[Any]:
     async with await psycopg.AsyncConnection.connect(url, autocommit=True) as connection:
         yield connection
         slots = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active"
-        await connection.execute(slots)
+        while (await connection.execute("SELECT FROM pg_replication_slots")).rowcount:
+            await connection.execute(slots)  # once the server has noticed that their readers have ended
+        for (name,) in await (await connection.execute("SELECT quote_ident(pubname) FROM pg_publication")).fetchall():
+            await connection.execute(f"DROP PUBLICATION {name}")
         await connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError, OttlaError
-from ottla.connect import Bad, Record
+from ottla.connect import Record
 from ottla.connect.configuration import Configured
 from ottla.connect.model import Batch
 from ottla.connect.preview import preview
@@ -40,6 +40,16 @@ async def until(ledger: MemoryLedger, task: "asyncio.Task[None]", count: int) ->
             task.result()
         await asyncio.sleep(0.01)
     return [(key and key.decode(), value and json.loads(value, parse_float=str)) for _, key, value in ledger.seen]
+
+
+async def caught_up(ledger: MemoryLedger, task: "asyncio.Task[None]") -> None:
+    """Wait until a source has stored that it has nothing left to copy."""
+    while not any(
+        each["copied"] == dict.fromkeys(each["tables"], True) for each in (await ledger.positions()).values()
+    ):
+        if task.done():
+            task.result()
+        await asyncio.sleep(0.01)
 
 
 def begin(url: str, ledger: MemoryLedger, **settings: Any) -> "asyncio.Task[None]":
@@ -96,7 +106,7 @@ async def test_values_keep_every_digit_in_rows_and_in_changes(url: str, database
     await database.execute(f"INSERT INTO things VALUES ({row})")
     await database.execute("UPDATE things SET price = 'NaN'")
     await database.execute("TRUNCATE things")
-    (_, first), (_, gone), (_, second), (_, third), (_, truncated) = await until(ledger, task, 5)
+    (_, first), (_, gone), (_, second), (_, third), truncated = await until(ledger, task, 5)
     await end(task)
     assert first == second
     assert gone is None
@@ -113,12 +123,12 @@ async def test_values_keep_every_digit_in_rows_and_in_changes(url: str, database
         "bytes": "\\x00ff",
     }
     assert third["price"] == "NaN"
-    assert "truncated" in truncated
+    assert truncated == ("__ottla.truncate", None)
 
 
 @limited
 async def test_what_is_missing_is_named(url: str, database: Any) -> None:
-    from ottla.connect.connectors.postgres.replication import connected
+    from ottla.connect.connectors.postgres.connection import connected
 
     await database.execute("CREATE TABLE things (id int)")
     for settings, message in (
@@ -157,10 +167,20 @@ async def test_missing_rights_are_named(url: str, database: Any) -> None:
     await database.execute("CREATE TABLE things (id int PRIMARY KEY); CREATE ROLE ann LOGIN")
     await database.execute("GRANT ALL ON SCHEMA public TO ann")
     theirs = url.replace("tester@", "ann@")
-    with pytest.raises(ConfigError, match="the user of url lacks a right: permission denied for database"):
-        await begin(theirs, MemoryLedger(), slot="of_ann")
-    await database.execute("ALTER TABLE things OWNER TO ann; GRANT CREATE ON DATABASE postgres TO ann")
-    with pytest.raises(ConfigError, match=r"the user ann may not replicate. Run: ALTER ROLE ann REPLICATION"):
+    for message, remedy in (
+        ("may not read public.things", "GRANT SELECT ON things TO ann"),
+        ("does not own public.things", "ALTER TABLE things OWNER TO ann"),
+        ("the user ann may not replicate. Run: ALTER ROLE ann REPLICATION", "ALTER ROLE ann REPLICATION"),
+        ("may not create the publication of_ann", "ALTER TABLE things ENABLE ROW LEVEL SECURITY, OWNER TO tester"),
+    ):
+        with pytest.raises(ConfigError, match=message):
+            await begin(theirs, MemoryLedger(), slot="of_ann")
+        assert not (
+            await database.execute("SELECT FROM pg_publication UNION SELECT FROM pg_replication_slots")
+        ).rowcount
+        await database.execute(remedy)
+    await database.execute("GRANT SELECT ON things TO ann")
+    with pytest.raises(ConfigError, match="row-level security may hide rows of public"):
         await begin(theirs, MemoryLedger(), slot="of_ann")
 
 
@@ -282,7 +302,7 @@ async def test_pieces_and_changes_come_to_the_same_table_though_the_source_stops
 async def test_tables_that_nobody_reads_do_not_fill_the_servers_disk(
     url: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.postgres.source.MOVE_ON_BYTES", 1 << 20)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.MOVE_ON_BYTES", 1 << 20)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY); CREATE TABLE busy (text text)")
     task = begin(url, MemoryLedger())
     behind = "pg_wal_lsn_diff(pg_current_wal_lsn(), confirmed_flush_lsn)"
@@ -315,7 +335,7 @@ async def test_each_part_of_a_transaction_says_how_far_it_is(
     url: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Parts may be stored in different transactions. One without a position would come again after a crash."""
-    monkeypatch.setattr("ottla.connect.connectors.postgres.source.RECORDS", 2)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.RECORDS", 2)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     made = source(url)
     await made.open()
@@ -329,25 +349,18 @@ async def test_each_part_of_a_transaction_says_how_far_it_is(
     while len(found) < 5:
         item = await anext(items)
         if isinstance(item, list):
-            last = item[-1].record if isinstance(item[-1], Bad) else item[-1]
-            assert last.position["lsn"] >= begins.value["lsn"]
+            assert item[-1].position["lsn"] >= begins.value["lsn"]
             found += item
     await items.aclose()
     await made.close()
-    assert [each.key if isinstance(each, Record) else "truncated" for each in found] == [
-        "1",
-        "truncated",
-        "2",
-        "3",
-        "4",
-    ]
+    assert [each.key for each in found] == ["1", b"__ottla.truncate", "2", "3", "4"]
 
 
 @limited
 async def test_two_sources_do_not_take_a_slot_from_each_other(
     url: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.postgres.slot.FREE_S", 0.1)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.publication.FREE_S", 0.1)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     ledger = MemoryLedger()
     task = begin(url, ledger)

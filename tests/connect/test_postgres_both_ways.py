@@ -47,7 +47,7 @@ async def test_a_large_column_that_an_update_did_not_touch_is_absent_and_sinks_l
     await database.execute("ALTER TABLE things ALTER large SET STORAGE EXTERNAL")
     await database.execute("INSERT INTO things VALUES (1, 'old', repeat('x', 10000))")
     ledger = MemoryLedger()
-    task = begin(url, ledger)
+    task = begin(url, ledger, unchanged_columns="omit")
     await until(ledger, task, 1)
     await database.execute("UPDATE things SET name = 'new'")
     assert (await until(ledger, task, 2))[1] == ("1", {"id": 1, "name": "new"})

@@ -16,12 +16,13 @@ from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.group_inputs import _cut
 from ottla.connect.testing import MemoryLedger
 from tests.client.time_limit import limited
-from tests.connect.test_postgres import begin, end, source, until
+from tests.connect.test_postgres import begin, caught_up, end, source, until
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
-from ottla.connect.connectors.postgres.json_columns import written
-from ottla.connect.connectors.postgres.messages import Column, PlainRow, Relation
+from ottla.connect.connectors.postgres.messages import PlainRow
+from ottla.connect.connectors.postgres.row_changes import ColumnType, TableSchema
+from ottla.connect.connectors.postgres.row_format import RowFormat
 from ottla.connect.connectors.postgres.values import json_value
 
 CHARACTERS = "".join(map(chr, [*range(1, 0x180), 0x2028, 0x1F600]))
@@ -50,15 +51,16 @@ def rows(chance: random.Random, kinds: list[int], count: int) -> Iterator[PlainR
 def test_a_column_at_a_time_gives_the_same_json_as_a_value_at_a_time(seed: int) -> None:
     chance = random.Random(seed)
     kinds = [25, 25, *chance.choices(list(VALUES), k=4)]
-    columns = tuple(Column(f'c%b"{n}', kind, n < 1 + seed % 2) for n, kind in enumerate(kinds))
+    columns = {f'c%b"{n}': ColumnType(kind, -1, "", "b") for n, kind in enumerate(kinds)}
+    names = tuple(columns)[: 1 + seed % 2]
     given = [[b"k%d" % n, *row[1:]] for n, row in enumerate(rows(chance, kinds, 50))]
     if seed % 2:
         given = [[row[0], row[1] or b"x", *row[2:]] for row in given]
-    keys, values = written(Relation(1, "public", "t", columns), given)
+    keys, values, _ = RowFormat(TableSchema("public", "t", "t", columns, names), names).written(given, range(6))
     for row, key, value in zip(given, keys, values, strict=True):
         texts = [None if text is None else text.decode() for text in row]
-        named = zip(columns, texts, strict=True)
-        assert value == encoded({column.name: json_value(text, column.kind) for column, text in named})
+        named = zip(columns.items(), texts, strict=True)
+        assert value == encoded({name: json_value(text, kind.oid) for (name, kind), text in named})
         assert key == (row[0] if seed % 2 == 0 else msgspec.json.encode(texts[:2]))
 
 
@@ -203,7 +205,7 @@ async def test_a_row_that_a_batch_changes_twice_does_not_end_the_use_of_copy(url
 
 @limited
 async def test_a_transaction_goes_on_in_its_middle(url: str, database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.postgres.source.RECORDS", 20)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.RECORDS", 20)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     position, keys, stops = None, list[str](), 0
     while len(keys) < 102:
@@ -235,9 +237,11 @@ async def test_many_updates_with_either_identity(identity: str, url: str, databa
     await database.execute("CREATE TABLE things (large text, id int PRIMARY KEY, n int)")
     await database.execute(f"ALTER TABLE things ALTER large SET STORAGE EXTERNAL, REPLICA IDENTITY {identity}")
     ledger = MemoryLedger()
-    task = begin(url, ledger)
+    task = begin(url, ledger, unchanged_columns="omit")
     await database.execute("INSERT INTO things SELECT repeat('x', 3000), i, 0 FROM generate_series(1, 40) i")
     await until(ledger, task, 40)
+    await caught_up(ledger, task)
+    del ledger.records[40:]  # rows that both the copy and the changes have brought
     await database.execute("UPDATE things SET n = 1; UPDATE things SET id = id + 100 WHERE id > 20")
     found = (await until(ledger, task, 120))[40:]
     await end(task)
@@ -245,6 +249,6 @@ async def test_many_updates_with_either_identity(identity: str, url: str, databa
     assert found[:40] == [(str(n), {**large, "id": n, "n": 1}) for n in range(1, 41)]
     assert [key for key, value in found[40:] if value is None] == [str(n) for n in range(21, 41)]
     moved = [value for _, value in found[40:] if value is not None]
-    assert [(value["id"], value["n"], value.get("large", "x" * 3000)) for value in moved] == [
+    assert [(value["id"], value["n"], value["large"]) for value in moved] == [
         (n, 1, "x" * 3000) for n in range(121, 141)
     ]

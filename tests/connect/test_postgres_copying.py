@@ -58,7 +58,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
     from ottla.connect.connectors.postgres import pieces
 
     monkeypatch.setattr(pieces, "ROWS", 1)
-    begin_piece = pieces.Copying.begin
+    begin_piece = pieces.Reader.piece
     hanging: list[asyncio.Task[None]] = []
 
     async def change() -> None:
@@ -66,15 +66,15 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
         async with await psycopg.AsyncConnection.connect(url, autocommit=True, options=wait) as other:
             await other.execute("UPDATE things SET name = 'new' WHERE id = 2")
 
-    async def begin_after_the_change(copying: pieces.Copying) -> pieces.Piece | None:
-        if copying.done and not hanging:
+    async def begin_after_the_change(reader: Any, table: Any, state: Any, on_asked: Any) -> pieces.Piece:
+        if state.after and not hanging:
             hanging.append(asyncio.create_task(change()))
             waits = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
             while await (await database.execute(waits)).fetchone() is None:
                 await asyncio.sleep(0.01)
-        return await begin_piece(copying)
+        return await begin_piece(reader, table, state, on_asked)
 
-    monkeypatch.setattr(pieces.Copying, "begin", begin_after_the_change)
+    monkeypatch.setattr(pieces.Reader, "piece", begin_after_the_change)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, name text)")
     await database.execute("INSERT INTO things VALUES (1, 'old'), (2, 'old')")
     await database.execute("ALTER ROLE tester SET synchronous_commit = local")

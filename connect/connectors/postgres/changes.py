@@ -1,155 +1,396 @@
-"""Turns the messages of PostgreSQL's logical replication into records."""
+"""Turns the messages of PostgreSQL's logical replication into records. It does no I/O.
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+The server describes a relation before its first change. A *binding* says which of the source's tables that relation
+belongs to (a partition belongs to its root), and how its rows become records. ``Changes`` holds the states of all
+tables at the current place in the log, since TRUNCATE and a new primary key change them between two records.
+
+A position inside a transaction counts its stored changes. After a restart the server sends the transaction again, and
+so many changes are skipped.
+"""
+
+import logging
+import re
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from ...model import Bad, Item, Items, Position, Record, Records
-from ..rows import key_of
-from .json_columns import written
-from .messages import (
-    Begun,
-    Change,
-    Committed,
-    PlainRow,
-    Relation,
-    Row,
-    Truncated,
-    as_lsn,
-    decode,
-    named,
-    plain_row,
-)
+from ...model import Item, Record, Records
+from ...table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
+from .catalog import TypeInfo, Types
+from .messages import Begun, Change, Committed, PlainRow, Relation, Row, Truncated, decode, plain_row
 from .pieces import Piece
-from .values import json_value
+from .position import Checkpoint, TableState
+from .row_changes import RecordFormat, RowChange, TableSchema, TextRow
+from .row_format import RowFormat, Rows, nulls_header
+from .selection import Selection, Table
+from .values import UNCHANGED
+
+log = logging.getLogger("ottla.connect")
 
 TOGETHER_MIN = 16
-"""Fewer rows in a row are not worth the preparations for writing them together."""
+"""Fewer successive rows are sent as single records."""
+OBSOLETE_MAX = 100_000
+INSERT, UPDATE = b"IU"
+
+
+class Output(NamedTuple):
+    """The settings that decide what records look like."""
+
+    source: str
+    topic: str
+    keeps_names: bool  # whether the names of tables go into topics as they are, for a transform to replace
+    envelope: Callable[[TableSchema], RecordFormat] | None
+    has_types: bool
+    reads_unchanged: bool
+
+    def topic_of(self, schema: str, table: str) -> str:
+        """Return the topic of a table. Characters that no topic can have become underscores."""
+        if not self.keeps_names:
+            schema, table = (re.sub(r"[^a-zA-Z0-9._-]", "_", name) for name in (schema, table))
+        return self.topic.format(schema=schema, table=table)
+
+
+class TableWriter:
+    """Makes the records of one table with one set of columns, in one generation."""
+
+    def __init__(
+        self, output: Output, name: str, state: TableState, columns: Mapping[str, TypeInfo], key: tuple[str, ...]
+    ) -> None:
+        """``key`` has the columns of ``state.key`` in the order of the primary key."""
+        self.name, self.state = name, state
+        table = name[len(state.schema) + 1 :]
+        kinds = {column: info.type for column, info in columns.items()}
+        self.schema = TableSchema(state.schema, table, output.topic_of(state.schema, table), kinds, key)
+        self.rows = RowFormat(self.schema, state.key)
+        self._format = self.rows if output.envelope is None else output.envelope(self.schema)
+        types = {column: info.portable for column, info in columns.items()} if output.has_types else {}
+        about = TableHeader(output.source, state.schema, table, state.generation, state.truncated, types)
+        self._headers = (KEY, msgspec.json.encode(self._format.key_names)), (TABLE, msgspec.json.encode(about))
+
+    @classmethod
+    def of(cls, output: Output, table: Table, state: TableState, types: Types) -> "TableWriter":
+        """Return the writer for a table as the catalog has it."""
+        columns = {column.name: types[column.type, column.modifier] for column in table.columns}
+        return cls(output, str(table), state, columns, tuple(column.name for column in table.key))
+
+    def records(self, change: RowChange, *, is_obsolete: bool = False) -> list[Record]:
+        """Return the records of one change."""
+        records = self._format.records(change)
+        for record in records:
+            record.headers += self._headers
+        if is_obsolete or change.operation == "t":
+            records[-1].headers += ((OBSOLETE if is_obsolete else TRUNCATE, b""),)
+        return records
+
+    def many(self, rows: Rows) -> list[Item]:
+        """Return rows that are written in the row format already."""
+        made: list[Item] = []
+        begin, topic = 0, self.schema.topic
+        for end in (*sorted(rows.nulls), len(rows.keys)):
+            run = Records(topic, rows.keys[begin:end], rows.values[begin:end], headers=self._headers)
+            made += run if len(run) < TOGETHER_MIN else [run]
+            if end in rows.nulls:
+                headers = nulls_header(rows.nulls[end]) + self._headers
+                made.append(Record(topic, rows.values[end].decode(), rows.keys[end].decode(), headers))
+            begin = end + 1
+        return made
+
+    def copied(self, piece: Piece, lsn: int) -> list[Item]:
+        """Return the rows of a piece that no change has replaced."""
+        rows = piece.rows
+        if self._format is self.rows:
+            return self.many(rows)
+        texts = (dict(zip(self.schema.columns, msgspec.json.decode(row), strict=True)) for row in rows.values)
+        return [each for row in texts for each in self.records(RowChange("r", None, row, lsn, None, piece.time_us))]
+
+
+@dataclass(slots=True)
+class Incomplete:
+    """A change whose row lacks columns, which must be read from the table. ``before`` is the position before it."""
+
+    writer: TableWriter
+    change: RowChange
+    missing: tuple[str, ...]
+    before: Checkpoint | None  # None if other records of the same message precede it
+    records: list[Record] | None = None
+
+
+class Binding(NamedTuple):
+    """How the rows of a relation become records of a table. ``places`` has the index of each column that is sent."""
+
+    writer: TableWriter
+    places: dict[str, int]
+    key_places: tuple[int, ...]
 
 
 class Changes:
-    """The changes from a position in the log on.
+    """The changes from a checkpoint on.
 
-    ``done`` is the number of records of the first transaction that are stored already. ``keyed`` marks the columns of a
-    table's primary key, and ``topic_of`` returns the topic for a schema and a table.
+    ``tables`` has the newest known definitions, which may be newer than the log. ``records_done`` is the count of a
+    released position, which was in records.
     """
 
     def __init__(
-        self, begin: int, done: int, keyed: Callable[[Relation], Relation], topic_of: Callable[[str, str], str]
+        self, start: Checkpoint, output: Output, selection: Selection, types: Types, records_done: int = 0
     ) -> None:
-        self.committed = begin  # the position after the last transaction
+        self.committed = start.lsn  # the position after the last transaction
+        self.states = start.tables
+        self.tables: Mapping[str, Table] = {}
         self.piece: Piece | None = None  # learns which of its rows are changed
-        self._done = done
-        self._count = 0  # of the records of this transaction so far
-        self._transaction: int | None = None
-        self._keyed = keyed
-        self._topic_of = topic_of
+        self.made: list[Item | Incomplete] = []
+        self.transactions: list[int] = []  # that were received, and that queries may not see yet
+        self.has_diverged = False  # whether the log has shown something that ``tables`` may lack
+        self._output, self._selection, self._types = output, selection, types
+        self._changes_done, self._records_done = start.changes, records_done
+        self._count = 0  # of the changes of this transaction so far
+        self._begun: Begun | None = None
         self._relations: dict[int, Relation] = {}
-        self._key_places: dict[bytes, list[int]] = {}
-        self._run: list[PlainRow] = []  # successive rows of one table
-        self._run_of = b""
-        self._made: list[Item] = []
+        self._bindings: dict[int, list[Binding]] = {}
+        self._fast: dict[bytes, Binding] = {}
+        self._run: list[PlainRow] = []  # successive rows of one relation
+        self._run_of: Binding | None = None
+        self._obsolete: set[tuple[str, str]] = set()  # tables and keys whose last record lacks columns
+
+    @property
+    def is_skipping(self) -> bool:
+        """Whether stored changes are still to come again. There is no new position until they have."""
+        return self._count < self._changes_done or self._records_done > 0
 
     @property
     def is_between(self) -> bool:
         """Whether no transaction is open."""
-        return self._transaction is None
+        return self._begun is None and not self.is_skipping
 
-    def receive(self, messages: Iterable[bytes]) -> None:
-        """Decode messages."""
-        for data in messages:
-            row = plain_row(data, self._key_places) if self._count >= self._done else None
-            if row is None:
-                self._receive(data)
-                continue
-            if data[1:5] != self._run_of:
-                self._end_run()
-                self._run_of = data[1:5]
-            self._count += 1
-            self._run.append(row)
+    @property
+    def checkpoint(self) -> Checkpoint:
+        """The position after all that was made."""
+        return Checkpoint(self.committed, self._count, self.states)
 
-    def take(self, copied: Any) -> Items:
-        """Return all records since the last call as one item, which is stored as a whole together with its position."""
-        self._end_run()
-        position: dict[str, Any] = {"lsn": as_lsn(self.committed), "copied": copied}
-        if not self.is_between:
-            position["rows"] = self._count
-        made, self._made = self._made, []
-        return up_to(made, position)
-
-    def _receive(self, data: bytes) -> None:
-        message = decode(data)
-        if message is None:
-            return
-        if self.piece is not None or not isinstance(message, Begun | Committed):
-            self._end_run()
-        if isinstance(message, Relation):
-            relation = self._relations[message.number] = self._keyed(message)
-            places = [place for place, column in enumerate(relation.columns) if column.is_key]
-            self._key_places[message.number.to_bytes(4, "big")] = places
-        elif isinstance(message, Begun):
-            self._transaction = message.transaction
-        elif isinstance(message, Committed):
-            self.committed, self._transaction = message.end, None
-            self._count = self._done = 0
-        else:
-            for relation, made in self._made_of(message):
-                if isinstance(made, Record):
-                    self._note(relation, [made.key.encode()])
+    def receive(self, messages: deque[bytes], pause_at: int | None) -> Relation | None:
+        """Take messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``."""
+        fast, found = self._fast, None
+        while messages:
+            data = messages.popleft()
+            binding = fast.get(data[1:5]) if data[0] in (INSERT, UPDATE) else None
+            if binding is not None and (row := plain_row(data, binding.key_places)) is not None:
+                if binding is not self._run_of:
+                    self._end_run()
+                    self._run_of = binding
                 self._count += 1
-                if self._count > self._done:
-                    self._made.append(made)
+                self._run.append(row)
+                continue
+            message = decode(data)
+            if isinstance(message, Begun):
+                self._begun = message
+                self.transactions.append(message.transaction)
+            elif isinstance(message, Committed):
+                if self.piece is not None:
+                    self._end_run()
+                self.committed, self._begun = message.end, None
+                self._count = self._changes_done = self._records_done = 0
+                if pause_at is not None and message.end >= pause_at:
+                    break
+            elif isinstance(message, Relation):
+                found = message
+                break
+            elif message is not None:
+                self._end_run()
+                self._change(message)
+        self._end_run()
+        return found
+
+    # --- tables ------------------------------------------------------------------------------------------------------
+
+    def names_of(self, oid: int) -> list[str]:
+        """Return the tables whose rows a relation has. They are two if both a partition and its root are read."""
+        return [name for name, state in self.states.items() if state.oid == oid or oid in state.partitions]
+
+    def bind(self, relation: Relation, ancestors: Iterable[int]) -> None:
+        """Learn what a relation is like from here on. A new partition comes with its ancestors."""
+        self._relations[relation.number] = relation
+        self._bindings.pop(relation.number, None)
+        self._fast.pop(relation.number.to_bytes(4, "big"), None)
+        for name in [name for name, state in self.states.items() if state.oid in ancestors]:
+            state = self.states[name]
+            if relation.number not in state.partitions:
+                self.set_state(name, replace(state, partitions={**state.partitions, relation.number: (0, 0)}))
+                self.has_diverged = True
+
+    def set_state(self, name: str, state: TableState) -> None:
+        """Replace the state of a table. A piece that was read for the old one is void."""
+        self.states = {**self.states, name: state}
+        if self.piece is not None and str(self.piece.table) == name:
+            self.piece = None
+        self.unbind()
+
+    def unbind(self) -> None:
+        """Let the next change of each relation bind it again."""
+        self._bindings.clear()
+        self._fast.clear()
+
+    def announce(self, writer: TableWriter, lsn: int, transaction: int | None, time_us: int) -> None:
+        """Make the record that begins the generation of a writer."""
+        self.made += writer.records(RowChange("t", None, None, lsn, transaction, time_us))
+
+    def copy_again(self, name: str, reason: str) -> None:
+        """Let all rows of a table be copied again."""
+        state = self.states.get(name)
+        if state is not None and state.oid:
+            if state != state.copied_again():
+                log.warning("%s copies %s again: %s.", self._output.source, name, reason)
+            self.set_state(name, state.copied_again())
+
+    def _bound(self, oid: int) -> list[Binding]:
+        if oid not in self._bindings:
+            found = [self._binding(name, self._relations[oid]) for name in self.names_of(oid)]
+            bindings = self._bindings[oid] = [binding for binding in found if binding is not None]
+            is_whole = len(bindings) == 1 and len(bindings[0].places) == len(bindings[0].writer.schema.columns)
+            if is_whole and self._output.envelope is None:
+                self._fast[oid.to_bytes(4, "big")] = bindings[0]
+        return self._bindings[oid]
+
+    def _binding(self, name: str, relation: Relation) -> Binding | None:
+        """Bind a relation at its next change. That begins a generation if the table has another primary key."""
+        assert self._begun is not None
+        state, table = self.states[name], self.tables.get(name)
+        table = table if table is not None and table.entry.oid == state.oid else None
+        columns, places = self._columns(name, relation, table)
+        key = _key_of(relation, state, table)
+        is_new = key != state.key
+        if not key or not set(key) <= places.keys():
+            log.warning("%s skips changes of %s that have no primary key.", self._output.source, name)
+            self.set_state(name, replace(state, member=0))  # which ``reconcile`` takes for a gap
+            self.has_diverged = True
+            return None
+        if is_new:
+            log.warning("%s copies %s again: it has another primary key.", self._output.source, name)
+            self.set_state(name, replace(state, key=key).next_generation(self._begun.time_us).copied_again())
+            self.has_diverged = True
+        present = set() if table is None else {column.name for column in table.entry.columns}
+        if table is not None and (gone := [each for each in places if each not in present and not state.has_had(each)]):
+            self.set_state(name, self.states[name].with_former(gone))
+            self.copy_again(name, f"it has had a column {gone[0]} for a time")
+        order = key if table is None or set(table.key_names) != set(key) else tuple(each.name for each in table.key)
+        writer = TableWriter(self._output, name, self.states[name], columns, order)
+        if is_new:
+            self.announce(writer, self._begun.lsn, self._begun.transaction, self._begun.time_us)
+        return Binding(writer, places, tuple(places[column] for column in key))
+
+    def _columns(
+        self, name: str, relation: Relation, table: Table | None
+    ) -> tuple[dict[str, TypeInfo], dict[str, int]]:
+        """Return the columns of a table's records, and where those are that the relation has."""
+        schema = self.states[name].schema
+        wanted = {} if table is None else {column.name: column for column in table.columns}
+        generated = set() if table is None else {column.name for column in table.entry.columns if column.generated}
+        columns, places = dict[str, TypeInfo](), dict[str, int]()
+        for place, column in enumerate(relation.columns):
+            is_excluded = self._selection.excludes(schema, name[len(schema) + 1 :], column.name)
+            if not is_excluded and (column.name in wanted or column.name not in generated):
+                columns[column.name], places[column.name] = self._types[column.kind, column.modifier], place
+        if columns.keys() <= wanted.keys():  # a partition may have its columns in another order
+            columns = {
+                each: columns.get(each) or self._types[column.type, column.modifier]
+                for each, column in wanted.items()
+                if each in columns or column.generated
+            }
+        return columns, {each: places[each] for each in columns if each in places}
+
+    # --- rows --------------------------------------------------------------------------------------------------------
+
+    def _change(self, message: Change | Truncated) -> None:
+        if self._records_done > 0:
+            self._records_done -= self._released_count(message)
+        elif self._count >= self._changes_done:
+            if isinstance(message, Truncated):
+                self._truncate(message.relations)
+            else:
+                before: Checkpoint | None
+                bindings, before = self._bound(message.relation), self.checkpoint
+                for binding in bindings:
+                    self._row(binding, message, before)
+                    before = None
+        self._count += 1
+
+    def _released_count(self, message: Change | Truncated) -> int:
+        """Return how many records a message was when positions counted records."""
+        if isinstance(message, Truncated):
+            return len(message.relations)
+        old, new, relation = message.old, message.new, self._relations[message.relation]
+        keys = {column for name in self.names_of(relation.number) for column in self.states[name].key}
+        places = [place for place, column in enumerate(relation.columns) if column.name in keys]
+        return 1 if old is None or new is None or all(old[place] == new[place] for place in places) else 2
+
+    def _truncate(self, relations: Sequence[int]) -> None:
+        assert self._begun is not None
+        begun = self._begun
+        for name, oid in {each: number for number in relations for each in self.names_of(number)}.items():
+            state = self.states[name]
+            self.set_state(name, state.next_generation(begun.time_us))
+            if state.oid not in relations and not state.partitions.keys() <= set(relations):
+                self.copy_again(name, "a partition was truncated")
+            generation = self.states[name].generation
+            binding = self._binding(name, self._relations[oid])
+            if binding is not None and self.states[name].generation == generation:
+                self.announce(binding.writer, begun.lsn, begun.transaction, begun.time_us)
+
+    def _row(self, binding: Binding, message: Change, before: Checkpoint | None) -> None:
+        assert self._begun is not None
+        writer, begun = binding.writer, self._begun
+        old, new = _named(message.old, binding.places), _named(message.new, binding.places)
+        if old is not None and not message.is_whole:
+            old = {name: old[name] for name in writer.state.key}
+        operation: Literal["c", "u", "d"] = "d" if new is None else "u" if message.is_update else "c"
+        change = RowChange(operation, old, new, begun.lsn, begun.transaction, begun.time_us)
+        keys = [writer.rows.key(row) for row in (old, new) if row is not None]
+        self._note(writer.name, [key.encode() for key in keys])
+        missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)
+        # A sink can keep a column only if it has the row: not under a new key, and not before the copy has brought it.
+        has_row = keys[0] == keys[-1] and not self.states[writer.name].copies
+        if missing and has_row and not self._output.reads_unchanged and (writer.name, keys[-1]) not in self._obsolete:
+            missing = tuple(name for name in missing if name not in binding.places)
+        if missing:
+            self.made.append(Incomplete(writer, change, missing, before))
+            if keys[0] != keys[-1] and len(self._obsolete) < OBSOLETE_MAX:
+                self._obsolete.add((writer.name, keys[-1]))
+        else:
+            self.made += writer.records(change)
+
+    def complete(self, entry: Incomplete, found: TextRow | None) -> None:
+        """Make the records of a change with the values that were read, or None if the row is gone."""
+        assert entry.change.new is not None
+        change = entry.change._replace(new=entry.change.new | (found or {}))
+        entry.records = entry.writer.records(change, is_obsolete=found is None)
+        if found is not None:
+            self._obsolete.discard((entry.writer.name, entry.writer.rows.key(entry.change.new)))
 
     def _end_run(self) -> None:
         """Make records of the rows that wait."""
-        if not self._run:
-            return
-        rows, self._run = self._run, []
-        relation = self._relations[int.from_bytes(self._run_of, "big")]
-        made = Records(self._topic_of(relation.schema, relation.table), *written(relation, rows))
-        self._note(relation, made.keys)
-        if len(rows) < TOGETHER_MIN:
-            self._made += made
-        else:
-            self._made.append(made)
+        if self._run and self._run_of is not None:
+            writer = self._run_of.writer
+            rows, self._run = writer.rows.written(self._run, list(self._run_of.places.values())), []
+            self._note(writer.name, rows.keys)
+            self.made += writer.many(rows)
 
-    def _note(self, relation: Relation, keys: Iterable[bytes]) -> None:
-        if self.piece is not None:
-            assert self._transaction is not None
-            self.piece.changed(relation, keys, self._transaction)
-
-    def _made_of(self, message: Change | Truncated) -> Iterator[tuple[Relation, Record | Bad]]:
-        """Yield what becomes of a message, each with its table."""
-        if isinstance(message, Change):
-            relation = self._relations[message.relation]
-            for record in self._records(relation, message):
-                yield relation, record
-            return
-        for relation in map(self._relations.__getitem__, message.relations):
-            emptied = Record(self._topic_of(relation.schema, relation.table))
-            yield relation, Bad(emptied, "the table was truncated, which records cannot say")
-
-    def _records(self, relation: Relation, change: Change) -> list[Record]:
-        """Return the records of a change. A new key is a deleted row and a new one."""
-        topic = self._topic_of(relation.schema, relation.table)
-        old = None if change.old is None else _key(relation, change.old)
-        if change.new is None:
-            return [Record(topic, None, old)]
-        key = _key(relation, change.new)
-        value = {column.name: json_value(text, column.kind) for column, text in named(relation, change.new)}
-        gone = [Record(topic, None, old)] if old is not None and old != key else []
-        return [*gone, Record(topic, msgspec.json.encode(value).decode(), key)]
+    def _note(self, name: str, keys: Iterable[bytes]) -> None:
+        if self.piece is not None and str(self.piece.table) == name:
+            assert self._begun is not None
+            self.piece.changed(keys, self._begun.transaction)
 
 
-def up_to(records: list[Item], position: Any) -> Items:
-    """Return records as one item with a position."""
-    if not records:
-        return Position(position)
-    last = records[-1]
-    (last.record if isinstance(last, Bad) else last).position = position
-    return records
+def _key_of(relation: Relation, state: TableState, table: Table | None) -> tuple[str, ...]:
+    """Return the primary key of a relation at this place in the log, or nothing if its changes do not have it."""
+    marked = tuple(column.name for column in relation.columns if column.is_key)
+    known = (state.key, () if table is None else table.key_names)
+    if marked and relation.identity != "f":
+        return next((key for key in known if set(key) == set(marked)), marked if relation.identity == "d" else ())
+    names = {column.name for column in relation.columns}  # under REPLICA IDENTITY FULL, all columns are marked
+    return next((key for key in known if key and set(key) <= names), ())
 
 
-def _key(relation: Relation, row: Row) -> str:
-    return key_of([text for column, text in zip(relation.columns, row, strict=False) if column.is_key])
+def _named(row: Row | None, places: Mapping[str, int]) -> TextRow | None:
+    return None if row is None else {name: row[place] for name, place in places.items() if row[place] is not UNCHANGED}

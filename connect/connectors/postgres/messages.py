@@ -1,29 +1,33 @@
 """Decodes PostgreSQL's logical replication messages (pgoutput, version 1)."""
 
 import struct
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from .values import UNCHANGED
 
-_BEGIN, _COMMIT = struct.Struct(">qqi"), struct.Struct(">bqqq")
+_BEGIN, _COMMIT, _TYPE = struct.Struct(">qqI"), struct.Struct(">bqqq"), struct.Struct(">Ii")
+EPOCH_US = 946_684_800_000_000
+"""PostgreSQL's clock begins in 2000."""
 
 
 class Column(NamedTuple):
-    """A column of a table. ``is_key`` is set if it belongs to the replica identity."""
+    """A column. ``kind`` is the object id of its type. ``is_key`` is set if it is in the replica identity."""
 
     name: str
     kind: int
     is_key: bool
+    modifier: int = -1
 
 
 class Relation(NamedTuple):
-    """A table, as it is from here on."""
+    """A table, as it is from here on. ``identity`` is as in pg_class.relreplident."""
 
     number: int
     schema: str
     table: str
     columns: tuple[Column, ...]
+    identity: str = "d"
 
 
 Row = list[str | None]
@@ -35,11 +39,16 @@ PlainRow = list[bytes | None]
 
 
 class Change(NamedTuple):
-    """A change of a row. An insert has no old row, a delete no new one, and an update an old one if its key changed."""
+    """A change of a row. An insert has no old row, a delete no new one, and an update an old one if its key changed.
+
+    ``is_whole`` says whether the old row has all columns, as with REPLICA IDENTITY FULL.
+    """
 
     relation: int
     old: Row | None
     new: Row | None
+    is_update: bool
+    is_whole: bool
 
 
 class Truncated(NamedTuple):
@@ -49,9 +58,11 @@ class Truncated(NamedTuple):
 
 
 class Begun(NamedTuple):
-    """The begin of a transaction."""
+    """The begin of a transaction, with the position and the time of its commit."""
 
     transaction: int
+    lsn: int
+    time_us: int
 
 
 class Committed(NamedTuple):
@@ -67,38 +78,36 @@ def decode(data: bytes) -> Message | None:
     """Return a message, or None for one that says nothing about rows."""
     kind = data[:1]
     if kind == b"B":
-        return Begun(_BEGIN.unpack_from(data, 1)[2])
+        lsn, time_us, transaction = _BEGIN.unpack_from(data, 1)
+        return Begun(transaction, lsn, time_us + EPOCH_US)
     if kind == b"C":
         return Committed(_COMMIT.unpack_from(data, 1)[2])
     if kind == b"R":
         return _relation(data)
     if kind == b"T":
         count = int.from_bytes(data[1:5], "big")
-        return Truncated(struct.unpack_from(f">{count}i", data, 6))
+        return Truncated(struct.unpack_from(f">{count}I", data, 6))
     if kind not in (b"I", b"U", b"D"):
         return None
     relation, position = int.from_bytes(data[1:5], "big"), 5
     old = new = None
-    is_whole = False  # whether the old row has all columns, as with REPLICA IDENTITY FULL
     while position < len(data):
         part = data[position : position + 1]
         row, position = _row(data, position + 1)
         if part != b"N":
-            old, is_whole = row, part == b"O"
-        elif is_whole and old is not None:
-            new = [was if text is UNCHANGED else text for was, text in zip(old, row, strict=True)]
+            old = row
+        elif old is not None:  # an unchanged TOAST value is never NULL: that is a column which the old row lacks
+            new = [was if text is UNCHANGED and was is not None else text for was, text in zip(old, row, strict=True)]
         else:
             new = row
-    return Change(relation, old, new)
+    return Change(relation, old, new, kind == b"U", data[5:6] == b"O")
 
 
-def plain_row(data: bytes, keys: Mapping[bytes, Sequence[int]]) -> PlainRow | None:
-    """Return an inserted or updated row with all its values, or None if the message says something else.
+def plain_row(data: bytes, key: Sequence[int]) -> PlainRow | None:
+    """Return the row of an insert or update, or None if it lacks a value or has a new key.
 
-    ``keys`` has the places of the key's columns by the number of the table. An update must not change the key.
+    ``key`` has the indexes of the key's columns.
     """
-    if data[:1] not in (b"I", b"U"):
-        return None
     part = data[5:6]
     if part == b"N":
         return _plain_values(data, 6, None)[0]
@@ -106,7 +115,7 @@ def plain_row(data: bytes, keys: Mapping[bytes, Sequence[int]]) -> PlainRow | No
         return None
     old, position = _plain_values(data, 6, None)
     new = None if old is None else _plain_values(data, position + 1, old)[0]
-    if old is None or new is None or any(old[place] != new[place] for place in keys[data[1:5]]):
+    if old is None or new is None or any(old[place] != new[place] for place in key):
         return None
     return new
 
@@ -136,15 +145,16 @@ def _relation(data: bytes) -> Relation:
     number = int.from_bytes(data[1:5], "big")
     schema, position = _text(data, 5)
     table, position = _text(data, position)
-    count = int.from_bytes(data[position + 1 : position + 3], "big")
+    identity, count = chr(data[position]), int.from_bytes(data[position + 1 : position + 3], "big")
     position += 3
     columns = []
     for _ in range(count):
         is_key = data[position] == 1
         name, position = _text(data, position + 1)
-        columns.append(Column(name, int.from_bytes(data[position : position + 4], "big"), is_key))
-        position += 8
-    return Relation(number, schema or "pg_catalog", table, tuple(columns))
+        kind, modifier = _TYPE.unpack_from(data, position)
+        columns.append(Column(name, kind, is_key, modifier))
+        position += _TYPE.size
+    return Relation(number, schema or "pg_catalog", table, tuple(columns), identity)
 
 
 def _text(data: bytes, position: int) -> tuple[str, int]:
@@ -177,8 +187,3 @@ def position_of(lsn: str) -> int:
     """Undo ``as_lsn``."""
     high, low = lsn.split("/")
     return int(high, 16) << 32 | int(low, 16)
-
-
-def named(relation: Relation, row: Row) -> Iterator[tuple[Column, str | None]]:
-    """Yield the columns of a row that were sent, with their values."""
-    return (pair for pair in zip(relation.columns, row, strict=False) if pair[1] is not UNCHANGED)

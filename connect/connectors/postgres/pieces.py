@@ -1,31 +1,49 @@
-"""Copies tables in pieces, while their changes go on.
+"""Reads rows from tables while their changes go on: pieces of a copy, and the columns that a change lacks.
 
 Each piece has the rows after the last key as one snapshot sees them. It is written once the changes have reached a
 place behind that snapshot. Until then, rows that were changed by transactions which the snapshot does not see are left
 to the changes, since these are newer. Positions in the log alone do not tell this: with a synchronous standby, a commit
-can be in the log long before other transactions see it.
+can be in the log long before other transactions see it. For the same reason, nothing is read before queries see all
+transactions that were received.
 """
 
-import asyncio
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from typing import NamedTuple
 
+import msgspec
 import psycopg
 from psycopg import sql
 
-from ...model import Item, Records
-from ..rows import key_of
-from .messages import Relation, position_of
-from .values import BOOL, JSON, NUMBERS, TIMES
+from .catalog import Attribute, TypeCache, read_tables, with_oid
+from .connection import Blocked, Session
+from .messages import position_of
+from .position import WHOLE, TableState
+from .row_changes import TextRow
+from .row_format import Rows, keys_of
+from .selection import Selection, Table
+from .values import BOOL, JSON, NUMBERS, TEXT, TIMES, json_kind
 
-ROWS = 20_000
-"""Rows of a piece."""
-OID, CHARACTERS = 26, 1042
+ROWS, FIRST_ROWS, BYTES = 20_000, 200, 8 << 20
+"""A query returns at most so many rows, and none after the one with which they have so many bytes."""
+OID, CHARACTERS, VARCHAR = 26, 1042, 1043
 SAME_IN_JSON = (NUMBERS | JSON | {BOOL, CHARACTERS, *TIMES}) - {OID}
 """Object ids of the types that the server writes into JSON as ``json_value`` does."""
-CASTS, TEXT = {OID: sql.SQL("bigint")}, sql.SQL("text")
 XIDS = 1 << 32
 """Changes have the lower half of a transaction's number."""
+_STATUS = """
+SELECT txid_current_snapshot()::text, pg_is_in_recovery(), (extract(epoch FROM clock_timestamp()) * 1e6)::int8,
+    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END::text
+"""
+_WRITERS = """
+SELECT virtualtransaction, pid FROM pg_locks WHERE locktype = 'relation' AND granted AND relation::int8 = ANY(%s)
+AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
+"""
+_LIMITED = """
+SELECT {fields} FROM (SELECT *, sum(octet_length(doc)) OVER (ROWS UNBOUNDED PRECEDING) AS total FROM ({rows}) a) b
+WHERE coalesce(total, 0) - coalesce(octet_length(doc), 0) < {limit}
+"""
 
 
 class Snapshot(NamedTuple):
@@ -47,162 +65,283 @@ class Snapshot(NamedTuple):
         return number < self.end and number not in self.open
 
 
-class Table(NamedTuple):
-    """A table, and the topic of its rows."""
+class Status(NamedTuple):
+    """The server at one moment. ``lsn`` is the end of the log that it can send."""
 
-    schema: str
-    name: str
-    topic: str
+    snapshot: Snapshot
+    is_standby: bool
+    time_us: int
+    lsn: int
 
-    def __str__(self) -> str:
-        return f"{self.schema}.{self.name}"
+
+async def read_status(session: Session) -> Status:
+    """Return the server's status."""
+    snapshot, is_standby, time_us, lsn = await session.row(_STATUS)
+    return Status(Snapshot.parse(snapshot), is_standby, time_us, position_of(lsn))
+
+
+async def watermark(session: Session) -> int:
+    """Return a position behind all that earlier queries have seen, which the server will send without delay."""
+    statement = """
+        SELECT pg_is_in_recovery() OR NOT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc
+        WHERE proname = 'pg_logical_emit_message'
+    """
+    if await session.value(statement):
+        return (await read_status(session)).lsn
+    # The commit of this message flushes the log, also that of transactions with synchronous_commit = off.
+    return position_of(await session.value("SELECT pg_logical_emit_message(true, 'ottla', '')::text"))
 
 
 class Piece:
     """Rows of a table by key, which wait until the changes have reached ``until``.
 
-    ``last`` is the primary key of the last row, or None if the table has no more.
+    ``last`` is the primary key of the last row, or None if there are no more.
     """
 
-    def __init__(self, table: Table, snapshot: Snapshot, until: int, rows: Records, last: Any) -> None:
+    def __init__(self, table: Table, status: Status, until: int, rows: Rows, last: tuple[str, ...] | None) -> None:
         self.table = table
         self.until = until
         self.last = last
+        self.time_us = status.time_us
         self._rows = rows
-        self._snapshot = snapshot
+        self._snapshot = status.snapshot
         self._keys: frozenset[bytes] | None = None
         self._changed: set[bytes] = set()
 
-    def changed(self, relation: Relation, keys: Iterable[bytes], transaction: int) -> None:
+    def changed(self, keys: Iterable[bytes], transaction: int) -> None:
         """Note changes. Rows of this piece that are older are left out."""
-        is_ours = (relation.schema, relation.table) == (self.table.schema, self.table.name)
-        if is_ours and not self._snapshot.sees(transaction):
+        if not self._snapshot.sees(transaction):
             if self._keys is None:
                 self._keys = frozenset(self._rows.keys)
             self._changed |= self._keys.intersection(keys)
 
     @property
-    def rows(self) -> list[Item]:
+    def rows(self) -> Rows:
         """The rows that no change has replaced."""
-        if self._changed:
-            kept = [index for index, key in enumerate(self._rows.keys) if key not in self._changed]
-            keys, values = ([column[index] for index in kept] for column in (self._rows.keys, self._rows.values))
-            return [Records(self._rows.topic, keys, values)] if kept else []
-        return [self._rows] if self._rows.keys else []
+        if not self._changed:
+            return self._rows
+        keys, values, nulls = self._rows
+        kept = [index for index, key in enumerate(keys) if key not in self._changed]
+        left = {place: nulls[index] for place, index in enumerate(kept) if index in nulls}
+        return Rows([keys[index] for index in kept], [values[index] for index in kept], left)
 
 
-class Copying:
-    """The tables that are not copied yet. ``done`` has the last key of each table, or True for a whole one."""
+class TableChanged(Blocked):
+    """A table is no longer as the source knows it."""
 
-    def __init__(self, database: psycopg.AsyncConnection[Any], tables: list[Table], done: Mapping[str, Any]) -> None:
-        self._database = database
-        self._left = [table for table in tables if done.get(str(table)) is not True]
-        self.done = {str(table): done[str(table)] for table in tables if str(table) in done}
-        self._since: int | None = None
-        self._reading: asyncio.Task[Piece | None] | None = None
-        self._is_asked = asyncio.Event()  # set once the server works on a piece
 
-    async def begin_early(self) -> "asyncio.Task[Piece | None]":
-        """Begin to read the next piece, and return as soon as the server works on it."""
-        self._is_asked.clear()
-        reading = self._reading = asyncio.create_task(self.begin())
-        reading.add_done_callback(lambda _: self._is_asked.set())
-        await self._is_asked.wait()
-        return reading
+class Reader:
+    """Reads tables. With ``as_texts``, the value of a row is a JSON list of texts instead of the row format."""
 
-    async def close(self) -> None:
-        """Stop reading."""
-        if self._reading is not None:
-            self._reading.cancel()
-            await asyncio.gather(self._reading, return_exceptions=True)
+    def __init__(
+        self, session: Session, selection: Selection, types: TypeCache, publication: str, *, as_texts: bool
+    ) -> None:
+        self._session, self._selection, self._types, self._publication = session, selection, types, publication
+        self._as_texts = as_texts
+        self._counts: dict[tuple[str, bool], int] = {}  # rows for the next query, by table and whether it is a piece
+        self._writers: dict[tuple[int, int], tuple[set[str], int]] = {}  # open when the copy of a table began
 
-    async def begin(self) -> Piece | None:
-        """Read the next piece. Returns None if all is copied, or a transaction from before the start is still open.
+    async def piece(self, table: Table, state: TableState, on_asked: Callable[[], object]) -> Piece:
+        """Read the next piece. ``on_asked`` is called when the server is asked for its rows. Raises Blocked."""
+        await self._check_writers(table, state)
+        async with self._locked(table) as now:
+            if _shape(now) != _shape(table):
+                raise TableChanged(f"the migration of {table}")
+            status = await read_status(self._session)
+            conditions = await self._conditions(table, state.copies[0])
+            count = self._counts.get((str(table), True), min(ROWS, FIRST_ROWS))
+            on_asked()
+            rows, last = await self._rows(table, conditions, state.after, count)
+        size = self._adapt(table, rows.values, is_piece=True)
+        has_more = len(rows.keys) == count or size >= BYTES
+        return Piece(table, status, await watermark(self._session), rows, last if has_more else None)
 
-        The server may not send the changes that such a transaction made before it published the table.
+    async def sample(self, table: Table, count: int) -> Piece:
+        """Read the first rows of a table, and change nothing."""
+        async with self._locked(table):
+            rows, _ = await self._rows(table, await self._conditions(table, WHOLE), None, count)
+            return Piece(table, await read_status(self._session), 0, rows, None)
+
+    async def columns(
+        self, table: Table, key: Sequence[str], rows: Sequence[TextRow], names: Sequence[str]
+    ) -> list[TextRow | None]:
+        """Return the present values of some columns for the first of these rows, or None for a row that is gone.
+
+        Raises Blocked, and TableChanged if a migration has made that impossible.
         """
-        if not self._left:
-            return None
-        if self._since is None:
-            self._since = int(await self._value(b"SELECT txid_current()"))
-        table = self._left[0]
-        async with self._database.transaction():
-            await self._database.execute(b"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
-            snapshot = Snapshot.parse(await self._value(b"SELECT txid_current_snapshot()::text"))
-            if snapshot.oldest < self._since:
-                return None
-            rows, last = await rows_of(self._database, table, self.done.get(str(table)), ROWS, self._is_asked.set)
-        # All that the snapshot sees is before this message in the log, and its commit makes the server send it at once.
-        until = position_of(await self._value(b"SELECT pg_logical_emit_message(true, 'ottla', '')::text"))
-        return Piece(table, snapshot, until, rows, last if len(rows) == ROWS else None)
+        rows = rows[: self._counts.get((str(table), False), FIRST_ROWS)]
+        async with self._locked(table) as now:
+            by_name = {column.name: column for column in now.columns}
+            if set(key) != set(now.key_names) or not set(names) <= by_name.keys():
+                raise TableChanged(f"the migration of {table}")
+            texts = sql.SQL(", ").join(self._text(by_name[name]) for name in names)
+            arrays = [sql.SQL("{}::text[]").format([row[name] for row in rows]) for name in key]
+            aliases = [sql.Identifier(f"k{index}") for index in range(len(key))]
+            given = [
+                self._cast(by_name[name], sql.SQL("v.{}").format(it)) for name, it in zip(key, aliases, strict=True)
+            ]
+            inner = sql.SQL(
+                "SELECT (SELECT array_to_json(ARRAY[{}])::text FROM {} t WHERE ({}) = ({})) AS doc "
+                "FROM ROWS FROM ({}) WITH ORDINALITY v({}, n) ORDER BY n OFFSET 0"
+            ).format(
+                texts,
+                _relation(now),
+                sql.SQL(", ").join(self._compared(by_name[name]) for name in key),
+                sql.SQL(", ").join(given),
+                sql.SQL(", ").join(sql.SQL("unnest({})").format(array) for array in arrays),
+                sql.SQL(", ").join(aliases),
+            )
+            try:
+                found = await self._session.rows(
+                    sql.SQL(_LIMITED).format(fields=sql.SQL("doc"), rows=inner, limit=BYTES)
+                )
+            except psycopg.DataError as error:  # the key has another type now
+                raise TableChanged(f"the migration of {table}") from error
+        self._adapt(table, [doc or "" for (doc,) in found], is_piece=False)
+        return [doc and dict(zip(names, msgspec.json.decode(doc), strict=True)) for (doc,) in found]
 
-    def finish(self, piece: Piece) -> None:
-        """Note that a piece is being written."""
-        if piece.last is None:
-            self._left.remove(piece.table)
-        self.done = {**self.done, str(piece.table): True if piece.last is None else piece.last}
+    @asynccontextmanager
+    async def _locked(self, table: Table) -> AsyncIterator[Table]:
+        """Begin a transaction in which no migration can change a table, and yield its definition. Raises Blocked."""
+        session, oid = self._session, table.entry.oid
+        try:
+            async with session.transaction(str(table)):
+                name = await session.value("SELECT oid::regclass::text FROM pg_class WHERE oid = %s::int8::oid", oid)
+                if name is None:
+                    raise TableChanged(f"the migration of {table}")
+                await session.execute(sql.SQL("SELECT FROM {} LIMIT 0").format(sql.SQL(name)))
+                now = self._selection.one(await read_tables(session, with_oid(oid), self._publication), oid)
+                if now is None or now.entry.key is None:
+                    raise TableChanged(f"the migration of {table}")
+                await self._types.load((column.type, column.modifier) for column in now.columns)
+                if schemas := [each for each in now.entry.key.operator_schemas if each != "pg_catalog"]:
+                    # Otherwise ``>`` may be the operator of text, while ORDER BY has that of the type, such as citext.
+                    await session.execute("SELECT set_config('search_path', %s, true)", ", ".join(schemas))
+                yield now
+        except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName) as error:
+            raise TableChanged(f"the migration of {table}") from error
+        except psycopg.errors.InsufficientPrivilege as error:
+            raise Blocked(f"the right to read {table}: {error.diag.message_primary}") from error
 
-    async def _value(self, query: bytes) -> Any:
-        found = await (await self._database.execute(query)).fetchone()
-        assert found is not None
-        return found[0]
+    async def _check_writers(self, table: Table, state: TableState) -> None:
+        """Raise Blocked while a transaction is open that has written to the table before its copy began.
+
+        The server does not send what such a transaction did before the table was published.
+        """
+        known = self._writers.get((state.oid, state.member))
+        if known == (set(), 0):
+            return
+        status = await read_status(self._session)
+        holders = dict(await self._session.rows(_WRITERS, [state.oid, *state.partitions]))
+        # A standby does not know the locks of its primary, so it waits for all transactions.
+        writers, end = known or (set(holders), status.snapshot.end if status.is_standby else 0)
+        writers, end = writers & holders.keys(), end if status.snapshot.oldest < end else 0
+        self._writers[state.oid, state.member] = writers, end
+        if writers:
+            process = holders[min(writers)]
+            which = (
+                "a prepared transaction" if process is None else f"the transaction of the server's process {process}"
+            )
+            raise Blocked(f"the end of {which}, which writes to {table}")
+        if end:
+            raise Blocked(f"the end of the transaction {status.snapshot.oldest} on the primary")
+
+    async def _conditions(self, table: Table, partition: int) -> list[sql.Composable]:
+        """Return the conditions for the rows of one partition, or of all, that the publication has."""
+        found, member = [], table.entry.member
+        if partition != WHOLE:
+            exists = any(each.table.oid == partition for each in table.partitions)
+            statement = "SELECT pg_get_partition_constraintdef(%s::int8::oid)"
+            found.append(await self._session.value(statement, partition) if exists else "false")
+        if member is not None and member.has_filter:
+            statement = "SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = %s::int8::oid"
+            found.append(await self._session.value(statement, member.oid))
+        return [sql.SQL("({})").format(sql.SQL(each)) for each in found if each]
+
+    async def _rows(
+        self, table: Table, conditions: list[sql.Composable], after: Sequence[str] | None, count: int
+    ) -> tuple[Rows, tuple[str, ...] | None]:
+        """Return the next rows of a table in the order of its primary key, and the key of the last one."""
+        comma, key = sql.SQL(", "), table.key
+        compared = comma.join(map(self._compared, key))
+        if after is not None:
+            values = comma.join(self._cast(column, sql.Literal(it)) for column, it in zip(key, after, strict=True))
+            conditions = [*conditions, sql.SQL("({}) > ({})").format(compared, values)]
+        documents = [] if self._as_texts else [column for column in table.columns if self._kind(column) in JSON]
+        null = sql.SQL("CASE WHEN btrim({}::text, E' \\t\\r\\n') = 'null' THEN '1' ELSE '0' END")
+        fields = {f"k{rank}": self._text(column) for rank, column in enumerate(key)}
+        fields["doc"] = self._document(table)
+        if documents:
+            fields["nulls"] = sql.SQL(" || ").join(null.format(_name(column)) for column in documents)
+        inner = sql.SQL("SELECT {} FROM {} t WHERE {} ORDER BY {} LIMIT {}").format(
+            comma.join(sql.SQL("{} AS {}").format(value, sql.Identifier(name)) for name, value in fields.items()),
+            _relation(table),
+            sql.SQL(" AND ").join(conditions or [sql.SQL("true")]),
+            compared,
+            count,
+        )
+        query = sql.SQL(_LIMITED).format(fields=comma.join(map(sql.Identifier, fields)), rows=inner, limit=BYTES)
+        result = (await self._session.execute(query)).pgresult
+        assert result is not None
+        if not result.ntuples:
+            return Rows([], [], {}), None
+        # Columns of bytes take less than half of the time of ``fetchall``.
+        get, numbers = result.get_value, range(result.ntuples)
+        found = [[get(row, column) or b"" for row in numbers] for column in range(result.nfields)]
+        nulls = {
+            index: [column.name for column, flag in zip(documents, flags.decode(), strict=True) if flag == "1"]
+            for index, flags in enumerate(found[-1] if documents else ())
+            if b"1" in flags
+        }
+        ranks = sorted(range(len(key)), key=lambda rank: key[rank].number)
+        rows = Rows(keys_of([found[rank] for rank in ranks]), found[len(key)], nulls)
+        return rows, tuple(column[-1].decode() for column in found[: len(key)])
+
+    def _adapt(self, table: Table, values: Sequence[bytes | str], *, is_piece: bool) -> int:
+        """Choose how many rows the next query asks for, so that the server reads few in vain. Return their bytes."""
+        size = sum(map(len, values))
+        self._counts[str(table), is_piece] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
+        return size
+
+    def _document(self, table: Table) -> sql.Composable:
+        """Return the expression of a row. The server writes JSON faster, with the values of ``json_value``."""
+        if self._as_texts:
+            return sql.SQL("array_to_json(ARRAY[{}])::text").format(sql.SQL(", ").join(map(self._text, table.columns)))
+        values = []
+        for column in table.columns:
+            kind = self._kind(column)
+            value = _name(column) if kind in SAME_IN_JSON else self._text(column)
+            value = sql.SQL("{}::int8").format(_name(column)) if kind == OID else value
+            values.append(sql.SQL("{} AS {}").format(value, sql.Identifier(column.name)))
+        return sql.SQL("(SELECT row_to_json(r.*)::text FROM (SELECT {}) r)").format(sql.SQL(", ").join(values))
+
+    def _kind(self, column: Attribute) -> int:
+        return json_kind(self._types.known[column.type, column.modifier].type)
+
+    def _text(self, column: Attribute) -> sql.Composable:
+        """Return the text that the log has for a column. A cast gives another one for types such as inet."""
+        if column.type in (TEXT, VARCHAR, *NUMBERS):
+            return sql.SQL("{}::text").format(_name(column))
+        text = "CASE WHEN num_nulls({0}) = 0 THEN format('%s', {0}) END COLLATE \"C\""
+        return sql.SQL(text).format(_name(column))
+
+    def _cast(self, column: Attribute, value: sql.Composable) -> sql.Composable:
+        return sql.SQL("{}::{}").format(value, sql.SQL(self._types.known[column.type, column.modifier].cast))
+
+    def _compared(self, column: Attribute) -> sql.Composable:
+        """Return a column of the key for comparisons. A domain over an enum has no operators."""
+        kind = self._types.known[column.type, column.modifier].type
+        return self._cast(column, _name(column)) if kind.is_domain and kind.kind == "e" else _name(column)
 
 
-async def rows_of(
-    database: psycopg.AsyncConnection[Any],
-    table: Table,
-    after: list[str] | None,
-    count: int,
-    on_asked: Callable[[], object] = bool,
-) -> tuple[Records, list[str] | None]:
-    """Return the next rows of a table in the order of its primary key, and the key of the last one.
+def _name(column: Attribute) -> sql.Composable:
+    return sql.Identifier("t", column.name)
 
-    The server writes the JSON, which is faster. Its values are those of ``json_value``: types that it would write in
-    another way become text. ``on_asked`` is called when it is asked for them.
-    """
-    found = await database.execute(
-        b"SELECT a.attname, a.atttypid, coalesce(array_position(i.indkey::int2[], a.attnum), -1) FROM pg_attribute a "
-        b"JOIN pg_index i ON i.indrelid = a.attrelid AND i.indisprimary "
-        b"WHERE a.attrelid = to_regclass(%s) AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' "
-        b"ORDER BY a.attnum",
-        (f'"{table.schema}"."{table.name}"',),
-    )
-    columns = await found.fetchall()
-    names = [sql.Identifier("t", name) for name, _, _ in columns]
-    by_rank = sorted((rank, place) for place, (_, _, rank) in enumerate(columns) if rank >= 0)
-    ranks = {place: rank for rank, (_, place) in enumerate(by_rank)}
-    in_row = [ranks[place] for place in sorted(ranks)]  # a record's key has the order of the columns
-    keys = sql.SQL(", ").join(names[place] for _, place in by_rank)
-    values = [
-        each
-        if kind in SAME_IN_JSON
-        else sql.SQL("{}::{} AS {}").format(each, CASTS.get(kind, TEXT), sql.Identifier(name))
-        for each, (name, kind, _) in zip(names, columns, strict=True)
-    ]
-    since: sql.Composable = sql.SQL("")
-    if after is not None:
-        since = sql.SQL("WHERE ({}) > ({})").format(keys, sql.SQL(", ").join(map(sql.Literal, after)))
-    query = sql.SQL(
-        "SELECT {texts}, row_to_json(r)::text FROM {table} t, LATERAL (SELECT {values}) r {since} ORDER BY {keys} "
-        "LIMIT {count}"
-    ).format(
-        texts=sql.SQL(", ").join(sql.SQL("format('%s', {})").format(names[place]) for _, place in by_rank),
-        keys=keys,
-        values=sql.SQL(", ").join(values),
-        table=sql.Identifier(table.schema, table.name),
-        since=since,
-        count=sql.Literal(count),
-    )
-    on_asked()
-    result = (await database.execute(query)).pgresult
-    assert result is not None
-    if not result.ntuples:
-        return Records(table.topic, [], []), None
-    # Columns of bytes take less than half of the time of ``fetchall``.
-    get, rows = result.get_value, range(result.ntuples)
-    *texts, documents = ([get(row, column) or b"" for row in rows] for column in range(result.nfields))
-    last = [column[-1].decode() for column in texts]
-    if len(in_row) > 1:
-        parts = zip(*(texts[rank] for rank in in_row), strict=True)
-        texts[0] = [key_of([part.decode() for part in key]).encode() for key in parts]
-    return Records(table.topic, texts[0], documents), last
+
+def _relation(table: Table) -> sql.Composable:
+    """Return a table for FROM. Its children by inheritance are tables of their own."""
+    return sql.SQL(table.entry.quoted if table.entry.kind == "p" else f"ONLY {table.entry.quoted}")
+
+
+def _shape(table: Table) -> object:
+    return table.entry, {(each.table.oid, each.table.file, each.attachment) for each in table.partitions}

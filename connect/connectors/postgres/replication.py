@@ -1,162 +1,168 @@
-"""A replication connection: creates slots, and receives what is committed from a position on."""
+"""A replication connection: it creates slots, receives what is committed from a position on, and confirms it."""
 
 import asyncio
 import struct
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
-from typing import Any
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 import psycopg
 
 from ottla.client import ConfigError
 
 from ...secrets import Secret
-from .messages import as_lsn, position_of
+from .connection import OPTIONS, Session, connected
+from .messages import EPOCH_US, as_lsn, position_of
 
-_ALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
+_KEEPALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
 DATA_AT = 25
 """A message comes after a letter and three numbers."""
-EPOCH_S = 946_684_800
-"""PostgreSQL's clock begins in 2000."""
 STATUS_S = 5.0
-OPTIONS = " ".join(
-    f"-c {setting}"
-    for setting in (
-        "client_encoding=UTF8",
-        "timezone=UTC",
-        "datestyle=ISO",
-        "intervalstyle=iso_8601",
-        "extra_float_digits=1",
-        "bytea_output=hex",
-    )
-)
-"""Each value has the same text in a snapshot and in the log."""
+BYTES_MAX = 4 << 20
+"""``receive`` returns no more messages once it has so many bytes."""
 
 
-async def connected(url: Secret, options: str | None = None) -> psycopg.AsyncConnection[Any]:
-    """Connect to a database. Raises ConfigError if the URL is none, and psycopg.Error."""
-    try:
-        return await psycopg.AsyncConnection.connect(url.reveal(), autocommit=True, options=options)
-    except psycopg.ProgrammingError:  # its message has parts of the URL, which may be secret
-        raise ConfigError(
-            "url is not the address of a database.",
-            hint="It has the form postgresql://USER:PASSWORD@HOST:PORT/DATABASE.",
-        ) from None
+class Server(NamedTuple):
+    """The identity of a server's log. Positions of another system, or of an abandoned timeline, mean nothing in it."""
+
+    system: str
+    timeline: int
+    flushed: int
 
 
-async def value_of(database: psycopg.AsyncConnection[Any], query: str, *arguments: str) -> Any:
-    """Return the first value that a query finds, or None."""
-    found = await (await database.execute(query.encode(), arguments or None)).fetchone()
-    return None if found is None else found[0]
+class Received(NamedTuple):
+    """Messages of pgoutput, and the keepalive behind them."""
 
-
-@contextmanager
-def rights_explained() -> Iterator[None]:
-    """Explain that the user may not do something. Raises ConfigError then."""
-    try:
-        yield
-    except psycopg.errors.InsufficientPrivilege as error:
-        raise ConfigError(
-            f"the user of url lacks a right: {error.diag.message_primary}.",
-            hint="Let the user own the tables and the publication, and GRANT CREATE ON DATABASE.",
-        ) from error
+    messages: list[bytes]
+    reached: int = 0  # all that was committed before this position has been sent; 0 without a keepalive
+    wants_reply: bool = False
 
 
 class Replication:
-    """A connection to PostgreSQL's log. ``flushed`` is the position up to which the server may forget it."""
+    """A connection to PostgreSQL's log. It fails if the server is silent for ``timeout_s``."""
 
-    def __init__(self, connection: psycopg.AsyncConnection[Any]) -> None:
-        self._connection = connection
-        self.flushed = 0
+    def __init__(self, connection: psycopg.AsyncConnection[Any], timeout_s: float) -> None:
+        self._session = Session(connection, timeout_s)
+        self._connection = connection.pgconn
+        self._timeout_s = timeout_s
+        self._flushed: int | None = None  # up to which the server may forget its log; None before the start
+        self._status_s = self._silent_s = 0.0
 
     @classmethod
-    async def open(cls, url: str) -> "Replication":
+    async def open(cls, url: Secret, timeout_s: float) -> "Replication":
         """Connect. Raises psycopg.Error."""
-        return cls(await psycopg.AsyncConnection.connect(url, replication="database", autocommit=True, options=OPTIONS))
+        # A sender that is busy replies after half of its own timeout.
+        options = f"{OPTIONS} -c lock_timeout=0 -c statement_timeout=0 -c wal_sender_timeout={int(timeout_s * 1000)}"
+        return cls(await connected(url, options, replication="database"), timeout_s)
 
     async def close(self) -> None:
         """Disconnect."""
-        await self._connection.close()
+        self._flushed = None
+        await self._session.aclose()
 
-    async def create_slot(self, name: str) -> int:
-        """Create a slot, and return its position. It brings what is committed from there on."""
-        found = await self._connection.execute(
-            f'CREATE_REPLICATION_SLOT "{name}" LOGICAL pgoutput NOEXPORT_SNAPSHOT'.encode()
-        )
-        row = await found.fetchone()
-        assert row is not None
-        return position_of(row[1])
+    async def identify(self) -> Server:
+        """Return which log this is."""
+        system, timeline, flushed, _ = await self._session.row("IDENTIFY_SYSTEM")
+        return Server(system, int(timeline), position_of(flushed))
 
-    async def receive(
-        self, slot: str, publication: str, position: int, count: int
-    ) -> AsyncIterator[tuple[list[bytes], int]]:
-        """Yield for ever what has arrived: up to ``count`` messages, and the server's position, or 0 if it is unknown.
+    async def end_of_timeline(self, timeline: int, current: int) -> int | None:
+        """Return where the server has left an earlier timeline, or None if that is not in its history."""
+        result = (await self._session.execute(f"TIMELINE_HISTORY {current}")).pgresult
+        assert result is not None
+        lines = (line.split() for line in (result.get_value(0, 1) or b"").decode(errors="replace").splitlines())
+        return next((position_of(line[1]) for line in lines if line[:1] == [str(timeline)]), None)
 
-        Raises psycopg.Error.
-        """
-        connection = self._connection.pgconn
-        connection.send_query(
-            f'START_REPLICATION SLOT "{slot}" LOGICAL {as_lsn(position)} '
-            f"(proto_version '1', publication_names '\"{publication}\"')".encode()
-        )
-        self.flushed = position
-        await self._until_started(connection)
-        told_s = 0.0
-        while True:
-            messages, reached, wants_answer = _arrived(connection, count)
-            if wants_answer or time.monotonic() - told_s > STATUS_S:
-                told_s = time.monotonic()
-                self._tell(connection)
-            if messages or reached:
-                yield messages, reached
-            else:
-                await self._readable(connection.socket, STATUS_S)
+    async def create_slot(self, name: str) -> None:
+        """Create a slot. The server waits for all open transactions that have written."""
+        command = f'CREATE_REPLICATION_SLOT "{name}" LOGICAL pgoutput NOEXPORT_SNAPSHOT'
+        await self._session.connection.execute(command.encode())
 
-    async def _until_started(self, connection: Any) -> None:
+    async def start(self, slot: str, publication: str, position: int) -> None:
+        """Ask for what was committed from a position on. Raises psycopg.Error, and TimeoutError."""
+        connection, name = self._connection, publication.replace('"', '""').replace("'", "''")
+        options = f"proto_version '1', publication_names '\"{name}\"'"
+        connection.send_query(f'START_REPLICATION SLOT "{slot}" LOGICAL {as_lsn(position)} ({options})'.encode())
         while connection.is_busy():
-            await self._readable(connection.socket, None)
+            await self._wait(STATUS_S)
             connection.consume_input()
         result = connection.get_result()
         if result is not None and result.status != psycopg.pq.ExecStatus.COPY_BOTH:
-            raise psycopg.OperationalError(result.error_message.decode().strip())
+            raise _error_of(result)
+        self._flushed = position
 
-    async def _readable(self, socket: int, timeout_s: float | None) -> None:
-        loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    async def receive(self, count: int, wait_s: float) -> Received:
+        """Return up to ``count`` messages, or none after ``wait_s``. Raises psycopg.Error, and TimeoutError."""
+        received = _arrived(self._connection, count)
+        if not received.messages and not received.reached:
+            await self._wait(wait_s)
+            received = _arrived(self._connection, count)
+        else:
+            self._silent_s = 0.0
+        if received.wants_reply or time.monotonic() - self._status_s > min(STATUS_S, self._timeout_s / 4):
+            self.send_status(asks=not received.wants_reply)
+        return received
+
+    def confirm(self, position: int) -> None:
+        """Let the server forget its log up to a position. A server that shuts down waits for this."""
+        if self._flushed is not None and position > self._flushed:
+            self._flushed = position
+            with suppress(psycopg.OperationalError):  # ``receive`` raises it, too
+                self.send_status(asks=False)
+
+    def send_status(self, *, asks: bool) -> None:
+        """Report the confirmed position. With ``asks``, the server replies with a keepalive."""
+        if self._flushed is not None:
+            self._status_s = time.monotonic()
+            now_us = time.time_ns() // 1000 - EPOCH_US
+            self._connection.put_copy_data(_STATUS.pack(b"r", *[self._flushed] * 3, now_us, asks))
+            self._connection.flush()
+
+    async def _wait(self, wait_s: float) -> None:
+        """Wait for bytes. Only this time counts as the server's silence."""
+        loop, ready, socket = asyncio.get_running_loop(), asyncio.Event(), self._connection.socket
+        wait_s = min(wait_s, self._timeout_s / 4)
         loop.add_reader(socket, ready.set)
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(wait_s):
                 await ready.wait()
+            self._silent_s = 0.0
         except TimeoutError:
-            pass
+            self._silent_s += wait_s
+            if self._silent_s >= self._timeout_s:
+                raise TimeoutError(f"PostgreSQL has sent no keepalive for {self._timeout_s:g} s") from None
         finally:
             loop.remove_reader(socket)
 
-    def _tell(self, connection: Any) -> None:
-        now = int((time.time() - EPOCH_S) * 1_000_000)
-        asks = 1  # for an answer, which says how far the server is
-        connection.put_copy_data(_STATUS.pack(b"r", self.flushed, self.flushed, self.flushed, now, asks))
-        connection.flush()
 
-
-def _arrived(connection: Any, count: int) -> tuple[list[bytes], int, bool]:
-    """Return messages, the position that a keepalive behind them has, and whether the server wants an answer."""
+def _arrived(connection: Any, count: int) -> Received:
     messages: list[bytes] = []
-    has_read = False
-    while len(messages) < count:
+    has_read, total = False, 0
+    while len(messages) < count and total < BYTES_MAX:
         size, data = connection.get_copy_data(1)
         if size > 0:
             raw = bytes(data)
             if raw[:1] != b"w":
-                _, reached, _, wants_answer = _ALIVE.unpack_from(raw)
-                return messages, reached, bool(wants_answer)
+                _, reached, _, wants_reply = _KEEPALIVE.unpack_from(raw)
+                return Received(messages, reached, bool(wants_reply))
             messages.append(raw[DATA_AT:])
-            has_read = False
+            has_read, total = False, total + size
         elif size < 0:
-            raise psycopg.OperationalError("PostgreSQL ended the replication")
+            raise _error_of(connection.get_result())
         elif has_read:
             break
         else:
             connection.consume_input()  # does not wait
             has_read = True
-    return messages, 0, False
+    return Received(messages)
+
+
+def _error_of(result: Any) -> Exception:
+    """Return why the server does not send changes."""
+    message = "" if result is None else result.error_message.decode(errors="replace").strip()
+    state = None if result is None else result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
+    if state == b"42704" and "publication" in message:
+        return ConfigError(
+            f"the server's log has changes from a time without the publication: {message.splitlines()[0]}",
+            hint="Copy the tables again: ottla connect offsets NAME --reset",
+        )
+    return psycopg.OperationalError(message or "PostgreSQL has ended the replication")

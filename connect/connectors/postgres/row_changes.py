@@ -29,7 +29,7 @@ class TableSchema(NamedTuple):
 
 
 TextRow = dict[str, str | None]
-"""Values as the output functions of their types write them, with the session settings of ``replication.OPTIONS``."""
+"""Values as the output functions of their types write them, with the session settings of ``connection.OPTIONS``."""
 
 
 class RowChange(NamedTuple):

@@ -8,7 +8,7 @@ from ...model import Batch
 from ...secrets import Secret
 from ..tables.destination import Name
 from ..tables.writer import TableSink, Writer
-from .replication import connected
+from .connection import connected
 from .tables import PostgresTables
 
 SETTINGS = b"SET client_encoding = UTF8; SET extra_float_digits = 1"

@@ -1,30 +1,40 @@
-"""The source for PostgreSQL: first the rows that are there, then every change."""
+"""The source for PostgreSQL: its settings, and what it checks and sets up on the server before it reads."""
 
+import asyncio
+import logging
 import re
-from collections.abc import AsyncIterator
-from typing import Any
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Any, Literal
 
+import msgspec
 import psycopg
-from psycopg import sql
+from msgspec.structs import replace
 
-from ottla.client import ConfigError
+from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
 
 from ...connector import Source
-from ...model import Items, Position
+from ...model import Item, Items, Position, Waiting
 from ...secrets import Secret
-from .changes import Changes, up_to
-from .messages import Relation, as_lsn, position_of
-from .pieces import Copying, Table, rows_of
-from .replication import OPTIONS, Replication, connected, rights_explained, value_of
-from .slot import check_slot, drop_publication, drop_slot, held_back_bytes, until_free
+from ...tasks.ledger import OFFSETS
+from . import publication as server
+from .catalog import NamePattern, TypeCache, any_of, read_tables
+from .changes import Changes, Output
+from .connection import OPTIONS, Blocked, Session, connected
+from .envelope import Envelope
+from .messages import position_of
+from .pieces import read_status
+from .position import Checkpoint, Origin, PositionCodec, checkpoint_of, origin_of, state_of
+from .replication import Replication
+from .row_changes import RowChange
+from .selection import Selection, Table
+from .stream import REPORT_S, RETRY_S, Context, Stream, Survey, up_to
+
+log = logging.getLogger("ottla.connect")
 
 SAMPLE_ROWS = 100
-RECORDS = 2_000
-"""So many messages of the server are decoded at once."""
-BY_KEY, WHOLE = "d", "f"
-"""The parts of a changed or deleted row that PostgreSQL can log: its primary key, or all of it."""
-MOVE_ON_BYTES = 16 << 20
-"""If other tables bring so much without a record, the position moves on, so that the server may forget it."""
+OWN = "Each source needs its own slot and publication."
 
 
 class PostgresSource(Source):
@@ -37,119 +47,286 @@ class PostgresSource(Source):
     url: Secret
     """Such as ``postgresql://reader:${env:PASSWORD}@db/shop``."""
     tables: list[str]
-    """Such as ``orders`` or ``shop.orders``. Each needs a primary key."""
+    """Names or patterns, such as ``orders``, ``shop.orders`` or ``shop.*``. Each table needs a primary key."""
     topic: str = "{schema}.{table}"
     """The topic of each table."""
     slot: str = "ottla"
-    """The name of the replication slot and of the publication. Each source of a database needs its own."""
+    """The replication slot. If it is not set and ``ottla`` is taken, a new source has ``ottla_`` and its own name."""
+    publication: str = ""
+    """The publication. By default it has the slot's name. One that the source has not created is used as it is."""
+    exclude_tables: list[str] = []  # noqa: RUF012
+    """Names or patterns of tables that are not read."""
+    exclude_columns: list[str] = []  # noqa: RUF012
+    """Columns that reach no topic, such as ``people.salary``, ``shop.people.salary`` or ``*.*.password``."""
+    format: Literal["rows", "debezium"] = "rows"
+    """With ``debezium``, records have Debezium's envelope: the operation, the old and the new row, and the position."""
+    decimals: Literal["precise", "string", "double"] = "precise"
+    """How the envelope has ``numeric`` and ``money``, as with Debezium's ``decimal.handling.mode``."""
+    unchanged_columns: Literal["auto", "read", "omit"] = "auto"
+    """Whether large values that an update leaves alone are read from the table. ``auto``: for ``rows``, if new."""
+    generated_columns: bool = False
+    """Whether records have generated columns. Those in the primary key are always there."""
+    column_types: bool = True
+    """Whether the header ``ottla.table`` has the types of the columns. Sinks need them to create tables."""
+    migrations: Literal["copy", "warn"] = "copy"
+    """What happens if a migration changes existing rows: the table is copied again, or there is only a warning."""
+    snapshots: dict[str, str] = {}  # noqa: RUF012
+    """A label for each table, such as ``{orders = "2026-12-26"}``. A table is copied again when its label changes."""
+    timeout_s: float = 60.0
+    """The source connects again if the server is silent for so many seconds."""
+
+    _client: Client | None = None
+    _session: Session | None = None
+    _replication: Replication | None = None
+
+    def attach(self, client: Client) -> None:
+        """See Connector.attach."""
+        self._client = client
 
     async def open(self) -> None:
-        """See Connector.open."""
+        """Check the settings, and connect. Raises ConfigError."""
         if not re.fullmatch(r"[a-z0-9_]{1,63}", self.slot):
             raise ConfigError(f"slot is {self.slot!r:.100}.", hint="Use small letters, digits and underscores.")
-        self._tables = [self._table(name) for name in self.tables]
-        self._keys: dict[tuple[str, str], list[str]] = {}  # the primary key of each table
-        self._database = await connected(self.url, options=OPTIONS)
-        self._replication: Replication | None = None
-        with rights_explained():
-            await self._check()
+        if len(self.publication.encode()) > 63 or self.timeout_s <= 0:
+            raise ConfigError("publication has more than 63 bytes, or timeout_s is not positive.")
+        if any("." not in each for each in self.exclude_columns):
+            raise ConfigError("an item of exclude_columns has no table.", hint="Write TABLE.COLUMN, or *.*.COLUMN.")
+        try:
+            self.topic.format(schema="", table="")
+        except (LookupError, ValueError):
+            raise ConfigError(f"topic is {self.topic!r:.100}.", hint="It may have {schema} and {table}.") from None
+        session = self._session = await self._connect()
+        if (level := await session.value("SHOW wal_level")) != "logical":
+            raise ConfigError(
+                f"the server has wal_level={level}.", hint="Run: ALTER SYSTEM SET wal_level = logical; then restart it."
+            )
 
     async def close(self) -> None:
         """See Connector.close."""
-        if getattr(self, "_database", None) is not None:
-            await self._database.close()
-            if self._replication is not None:
-                await self._replication.close()
+        if self._replication is not None:
+            await self._replication.close()
+        if self._session is not None:
+            await self._session.aclose()
+        self._replication = self._session = None
 
     async def confirm(self, unit: Any, position: Any) -> None:
         """See Source.confirm."""
         if self._replication is not None:
-            self._replication.flushed = max(self._replication.flushed, position_of(position["lsn"]))
+            self._replication.confirm(position_of(position["lsn"]))
 
     async def remove(self) -> bool:
-        """See Source.remove."""
-        async with await connected(self.url) as database:
-            await until_free(database, self.slot)
-            await drop_slot(database, self.slot)
-            await drop_publication(database, self.slot)
+        """Drop the source's slot, and its publication if the source has created it."""
+        async with aclosing(await self._connect()) as session:
+            origin = await self._known_origin(session)
+            if origin is not None:
+                await server.drop_slot(session, origin.slot)
+                found = await server.read_publication(session, origin.publication, self._comment)
+                if found.is_ours or (origin.upgraded and not origin.system):
+                    await server.drop_publication(session, origin.publication)
         return True
 
     async def held_back(self) -> int | None:
         """See Source.held_back."""
-        async with await connected(self.url) as database:
-            return await held_back_bytes(database, self.slot)
-
-    async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
-        """See Source.read."""
-        with rights_explained():
-            await self._publish()
-        if self._replication is not None:
-            await self._replication.close()
-        await until_free(self._database, self.slot)
-        replication = self._replication = await self._replicate()
-        if position is None:
-            await drop_slot(self._database, self.slot)
-            position = {"lsn": as_lsn(await replication.create_slot(self.slot)), "copied": {}}
-            yield Position(position)
-        else:
-            await check_slot(self._database, self.slot)
-        copied = position.get("copied", {str(table): True for table in self._tables})
-        copying = Copying(self._database, self._tables, copied)
-        begin = position_of(position["lsn"])
-        try:
-            async for items in self._changes(replication, copying, begin, position.get("rows", 0)):
-                yield items
-        finally:
-            await copying.close()
+        async with aclosing(await self._connect()) as session:
+            origin = await self._known_origin(session)
+            slot = await server.read_slot(session, self._given_slot if origin is None else origin.slot)
+            return None if slot is None else slot.held_bytes
 
     async def sample(self, unit: str) -> AsyncIterator[Items]:
         """See Source.sample. It needs no replication slot, and leaves an existing one alone."""
-        for table in self._tables:
-            records, _ = await rows_of(self._database, table, None, SAMPLE_ROWS)
-            yield records
+        assert self._session is not None
+        context = await self._context(await self._new_origin(self._session))
+        survey = await context.survey()
+        self._check(context, survey, None)
+        for table in survey.tables.values():
+            piece = await context.reader().sample(table, SAMPLE_ROWS)
+            yield context.writer(table, state_of(table)).copied(piece, 0)
 
-    # --- the server --------------------------------------------------------------------------------------------------
+    async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
+        """Check the tables, the rights, the slot and the publication, and only then change anything."""
+        assert self._session is not None
+        origin = await self._new_origin(self._session) if position is None else origin_of(position, self.slot)
+        stored = origin.publication
+        origin = replace(origin, slot=self._given_slot or origin.slot, publication=self.publication or stored)
+        context = await self._context(origin)
+        survey = await context.survey()
+        start = None if position is None else checkpoint_of(position, survey.tables)
+        adopts = position is not None and "slot" not in position and origin.publication == stored
+        if adopts and survey.publication.comment is None:
+            survey = await context.survey(survey.publication._replace(is_ours=True, has_generated=self._is_18))
+        self._check(context, survey, start)
+        replication = await self._replicate()
+        identity = await replication.identify()
+        if start is None:
+            slot = await self._check_new(origin, survey, identity.system)
+        else:
+            slot = await server.free_slot(context.session, origin.slot)
+            await server.check_position(replication, identity, origin, slot, start.lsn)
+        codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline))
+        if start is None:
+            is_reset = slot is not None or (survey.publication.exists and survey.publication.is_ours)
+            async for waiting in self._create(context, survey, origin):
+                yield waiting
+            start, records = await _first_checkpoint(context, origin, is_reset=is_reset)
+            yield up_to(records, codec.encode(start))
+        elif adopts and survey.publication.is_ours and survey.publication.exists:
+            await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
+        if origin.publication != stored:
+            start = start._replace(changes=0)  # another publication sends other changes
+        await replication.start(origin.slot, origin.publication, start.lsn)
+        rows = 0 if position is None else position.get("rows", 0)
+        changes = Changes(start, context.output, context.selection, context.types.known, rows)
+        if adopts and not rows:
+            yield Position(codec.encode(start))
+        async with aclosing(Stream(context, replication, changes, codec).items()) as items:
+            async for item in items:
+                yield item
 
-    async def _check(self) -> None:
-        """Look up the tables. Raises ConfigError."""
-        level = await self._value("SHOW wal_level")
-        if level != "logical":
+    # --- names -------------------------------------------------------------------------------------------------------
+
+    @property
+    def _comment(self) -> str:
+        return f"{server.COMMENT}{self.connector_name!r}"
+
+    @property
+    def _given_slot(self) -> str:
+        """The setting ``slot``, or nothing if it has its default."""
+        return str(vars(self).get("slot", ""))
+
+    @property
+    def _is_18(self) -> bool:
+        return self._session is not None and self._session.version >= 180_000
+
+    async def _connect(self) -> Session:
+        return Session(await connected(self.url, OPTIONS), self.timeout_s)
+
+    async def _known_origin(self, session: Session) -> Origin | None:
+        """Return the slot and the publication that are certainly those of this source."""
+        if self.stored_positions:
+            return origin_of(self.stored_positions[0], self.slot)
+        origin = await self._new_origin(session)
+        found = await server.read_publication(session, origin.slot, self._comment)
+        is_named = bool(self.connector_name) and origin.slot == server.named_slot(self.connector_name)
+        return origin if is_named or (found.exists and found.is_ours) else None
+
+    async def _new_origin(self, session: Session) -> Origin:
+        """Return the slot and the publication of a source without a position. After a reset, it has them already."""
+        if self._given_slot:
+            return Origin(self.slot, self.publication or self.slot)
+        named = server.named_slot(self.connector_name)
+        own = await server.own_publication(session, self._comment)
+        if self.publication or await server.read_slot(session, named) is not None:
+            return Origin(named, self.publication or own or await self._prepared(session, named))
+        if own is not None:
+            slot = await server.read_slot(session, own)
+            is_usable = re.fullmatch(r"[a-z0-9_]+", own) and (slot is None or slot.is_ours)
+            return Origin(own if is_usable else named, own)
+        slot = await server.read_slot(session, server.SHARED)
+        found = [await server.read_publication(session, name, "") for name in (server.SHARED, named)]
+        if slot is None and not any(each.exists for each in found):
+            return Origin(server.SHARED, server.SHARED)
+        if slot is not None and slot.is_ours and slot.process is None:
+            log.warning("Nobody reads the slot ottla now. Drop it if %s had it before a reset.", self.connector_name)
+        return Origin(named, await self._prepared(session, named))
+
+    async def _prepared(self, session: Session, named: str) -> str:
+        """Return the publication ``ottla`` if an administrator has prepared it for these tables, or else ``named``."""
+        found = await server.read_publication(session, server.SHARED, self._comment)
+        slot = await server.read_slot(session, server.SHARED)
+        is_taken = (slot is not None and slot.is_ours) or (found.comment or "").startswith(server.COMMENT)
+        if is_taken or (await server.read_publication(session, named, self._comment)).exists:
+            return named
+        tables = await read_tables(session, any_of([NamePattern.parse(each) for each in self.tables]), server.SHARED)
+        return server.SHARED if any(table.member is not None for table in tables.values()) else named
+
+    async def _context(self, origin: Origin) -> Context:
+        assert self._session is not None
+        database = self._session.connection.info.dbname
+        envelope = partial(Envelope, source=self.connector_name, database=database, decimals=self.decimals)
+        is_rows = self.format == "rows"
+        reads = (
+            is_rows and not origin.upgraded if self.unchanged_columns == "auto" else self.unchanged_columns == "read"
+        )
+        output = Output(
+            self.connector_name, self.topic, origin.upgraded, None if is_rows else envelope, self.column_types, reads
+        )
+        selection = Selection(self.tables, self.exclude_tables, self.exclude_columns, self.generated_columns)
+        labels = {NamePattern.parse(name): label for name, label in self.snapshots.items()}
+        return Context(
+            self._session,
+            TypeCache(self._session),
+            selection,
+            output,
+            origin.publication,
+            self._comment,
+            partial(_label, labels),
+            self.migrations == "copy",
+        )
+
+    # --- checks ------------------------------------------------------------------------------------------------------
+
+    def _check(self, context: Context, survey: Survey, start: Checkpoint | None) -> None:
+        """Refuse the tables that the user has just named. Problems that came later are reported. Raises ConfigError."""
+        name, selection = self.connector_name, context.selection
+        named = {pattern.text for pattern in selection.patterns} | survey.missing
+        for subject, problem in survey.problems.items():
+            if start is None or (subject in named and subject not in start.tables):
+                raise ConfigError(problem.reason, hint=problem.hint)
+        for pattern in selection.unused_exclusions(survey.tables):
+            if start is None and pattern.is_literal:
+                raise ConfigError(f"exclude_columns has {pattern.text}, which is no column of the tables.")
+            log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
+        entries = [table.entry for table in survey.tables.values()]
+        for pattern in (*selection.patterns, *map(NamePattern.parse, self.snapshots)):
+            if not any(pattern.matches(entry.schema, entry.name) for entry in entries):
+                log.warning("%s: %s matches no table that the source reads.", name, pattern.text)
+        if survey.publication.omitted:
+            omitted = ", ".join(survey.publication.omitted)
+            log.warning("%s: the publication %s leaves out %s, so copies differ.", name, context.publication, omitted)
+        for table in survey.tables.values():
+            if table.entry.parents and not table.entry.is_partition:
+                log.info("%s: the rows of %s, which inherits from another table, have their own topic.", name, table)
+            if generated := [each.name for each in table.entry.columns if each.generated and each not in table.columns]:
+                log.info("%s leaves out the generated columns of %s: %s.", name, table, ", ".join(generated))
+
+    async def _check_new(self, origin: Origin, survey: Survey, system: str) -> server.Slot | None:
+        """Check that a source without a position can have its slot and its publication. Return the slot if it exists.
+
+        Raises ConfigError, or OttlaError if another source has just taken the default names.
+        """
+        assert self._session is not None
+        session, found = self._session, survey.publication
+        refusal = ConfigError if self._given_slot or self.publication else OttlaError
+        slot = await server.read_slot(session, origin.slot)
+        if slot is not None and not slot.is_ours:
+            raise refusal(f"the slot {origin.slot} belongs to another database or program.", hint=OWN)
+        slot = await server.free_slot(session, origin.slot)
+        namesake = await server.read_publication(session, origin.slot, self._comment)
+        for each in (found, namesake):
+            if (each.comment or "").startswith(server.COMMENT) and each.comment != self._comment:
+                other = (each.comment or "").removeprefix(server.COMMENT)
+                raise refusal(f"the slot and the publication {each.name} belong to the source {other}.", hint=OWN)
+        if slot is None:
+            await server.check_free_slots(session)
+        elif self._client is not None:
+            for name in await _readers(self._client, system, origin.slot) - {self.connector_name}:
+                raise ConfigError(f"the slot {origin.slot} belongs to the source {name!r}.", hint=OWN)
+        if not found.exists and not await session.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
             raise ConfigError(
-                f"the server has wal_level={level}.", hint="Run: ALTER SYSTEM SET wal_level = logical; then restart it."
+                f"the user of url may not create the publication {found.name}.",
+                hint=f"Let the owner of the tables run: CREATE PUBLICATION {found.name} FOR TABLE ...",
             )
-        for schema, table, _ in self._tables:
-            name = f'"{schema}"."{table}"'
-            identity = await self._value("SELECT relreplident::text FROM pg_class WHERE oid = to_regclass(%s)", name)
-            if identity is None:
-                raise ConfigError(f"there is no table {schema}.{table}.")
-            keys = await self._value(
-                "SELECT array_agg(a.attname::text) FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid "
-                "AND a.attnum = ANY(i.indkey::int2[]) WHERE i.indisprimary AND i.indrelid = to_regclass(%s)",
-                name,
-            )
-            if not keys:
-                raise ConfigError(f"the table {schema}.{table} has no primary key, so its changes have no record key.")
-            if identity not in (BY_KEY, WHOLE):
-                raise ConfigError(
-                    f"the server does not tell the primary keys of rows that {schema}.{table} loses.",
-                    hint=f"Run: ALTER TABLE {schema}.{table} REPLICA IDENTITY DEFAULT",
-                )
-            self._keys[schema, table] = keys
-
-    async def _publish(self) -> None:
-        """Let the server send the changes of the tables."""
-        tables = sql.SQL(", ").join(sql.Identifier(table.schema, table.name) for table in self._tables)
-        publication = sql.Identifier(self.slot)
-        exists = await self._value("SELECT 1 FROM pg_publication WHERE pubname = %s", self.slot)
-        command = "ALTER PUBLICATION {} SET TABLE {}" if exists else "CREATE PUBLICATION {} FOR TABLE {}"
-        await self._database.execute(sql.SQL(command).format(publication, tables))
+        return slot
 
     async def _replicate(self) -> Replication:
         """Open the connection for changes. Raises ConfigError if the user may not replicate."""
+        assert self._session is not None
+        if self._replication is not None:
+            await self._replication.close()
         try:
-            return await Replication.open(self.url.reveal())
+            self._replication = await Replication.open(self.url, self.timeout_s)
         except psycopg.OperationalError as error:
-            user = await self._value(
+            user = await self._session.value(
                 "SELECT quote_ident(rolname) FROM pg_roles "
                 "WHERE rolname = current_user AND NOT rolreplication AND NOT rolsuper"
             )
@@ -158,48 +335,67 @@ class PostgresSource(Source):
             raise ConfigError(
                 f"the user {user} may not replicate.", hint=f"Run: ALTER ROLE {user} REPLICATION"
             ) from error
+        return self._replication
 
-    async def _value(self, query: str, *arguments: str) -> Any:
-        return await value_of(self._database, query, *arguments)
+    # --- the first start ---------------------------------------------------------------------------------------------
 
-    # --- changes -----------------------------------------------------------------------------------------------------
+    async def _create(self, context: Context, survey: Survey, origin: Origin) -> AsyncIterator[Waiting]:
+        """Create the publication and then the slot, which needs the publication at all its positions."""
+        assert self._replication is not None
+        session, name, has_waited = context.session, origin.publication, False
+        if not survey.publication.exists:
+            async with session.transaction(f"the publication {name}", "READ WRITE"):
+                await server.mark_publication(session, name, self._comment, creates=True)
+        while survey.publication.is_ours:
+            try:
+                await server.publish(session, name, survey.usable, ())
+                break
+            except Blocked as reason:
+                has_waited = True
+                yield Waiting(str(reason))
+                await asyncio.sleep(RETRY_S)
+        await server.drop_slot(session, origin.slot)
+        creating = asyncio.create_task(self._replication.create_slot(origin.slot))
+        try:
+            while not (await asyncio.wait([creating], timeout=REPORT_S))[0]:
+                oldest, has_waited = (await read_status(session)).snapshot.oldest, True
+                yield Waiting(
+                    f"the end of the transaction {oldest}, and of all that were open when the slot was created"
+                )
+        finally:
+            creating.cancel()
+            await asyncio.wait([creating])
+        creating.result()
+        if has_waited:
+            yield Waiting("")
 
-    async def _changes(self, replication: Replication, copying: Copying, begin: int, done: int) -> AsyncIterator[Items]:
-        """Yield what was committed after ``begin``, without the first ``done`` records of the first transaction.
 
-        Between transactions, yield the pieces of tables that are not copied yet.
-        """
-        changes = Changes(begin, done, self._keyed, self._topic)
-        async for messages, reached in replication.receive(self.slot, self.slot, begin, RECORDS):
-            if messages:
-                changes.receive(messages)
-                yield changes.take(copying.done)
-            if not changes.is_between:
-                continue
-            piece = changes.piece
-            if piece is not None and max(reached, changes.committed) >= piece.until:
-                copying.finish(piece)
-                reading = await copying.begin_early()  # the server works on the next rows while these are written
-                yield up_to(piece.rows, {"lsn": as_lsn(changes.committed), "copied": copying.done})
-                changes.piece = await reading
-            elif piece is None:
-                changes.piece = await copying.begin()
-            if reached - changes.committed > MOVE_ON_BYTES:
-                changes.committed = reached
-                yield Position({"lsn": as_lsn(reached), "copied": copying.done})
+async def _first_checkpoint(context: Context, origin: Origin, *, is_reset: bool) -> tuple[Checkpoint, list[Item]]:
+    """Return the position of a new slot. After a reset, an empty table needs a record for its new generation."""
+    slot = await server.read_slot(context.session, origin.slot)
+    if slot is None:
+        raise OttlaError(f"the new slot {origin.slot} was dropped.")
+    survey, now_us = await context.survey(), (await read_status(context.session)).time_us
+    states = {name: verdict.state for name, verdict in context.reconciled(survey, {}, now_us).items()}
+    records: list[Item] = []
+    for name, table in survey.usable.items() if is_reset else ():
+        if not (await context.reader().sample(table, 1)).rows.keys:
+            emptied = RowChange("t", None, None, slot.confirmed, None, now_us)
+            records += context.writer(table, states[name]).records(emptied)
+    return Checkpoint(slot.confirmed, 0, states), records
 
-    def _keyed(self, relation: Relation) -> Relation:
-        """Mark only the primary key as the key. With REPLICA IDENTITY FULL, the server marks all columns."""
-        keys = self._keys.get((relation.schema, relation.table), [])
-        if not all(column.is_key for column in relation.columns):
-            return relation
-        return relation._replace(
-            columns=tuple(column._replace(is_key=column.name in keys) for column in relation.columns)
-        )
 
-    def _topic(self, schema: str, table: str) -> str:
-        return self.topic.format(schema=schema, table=table)
+def _label(labels: Mapping[NamePattern, str], table: Table) -> str:
+    return ",".join(label for name, label in labels.items() if name.matches(table.entry.schema, table.entry.name))
 
-    def _table(self, name: str) -> Table:
-        schema, _, table = name.rpartition(".")
-        return Table(schema or "public", table, self._topic(schema or "public", table))
+
+async def _readers(client: Client, system: str, slot: str) -> set[str]:
+    """Return the connectors whose stored positions are in a slot."""
+    positions: dict[bytes, bytes | None] = {}
+    with suppress(TopicNotFound):
+        async with client.consumer(OFFSETS) as consumer:
+            async for record in consumer.read_to_end():
+                positions[record.key or b""] = record.value
+    wanted = b'"slot":"%b"' % slot.encode(), b'"system":"%b"' % system.encode()
+    keys = (key for key, value in positions.items() if value and all(part in value for part in wanted))
+    return {msgspec.json.decode(key)[0] for key in keys}

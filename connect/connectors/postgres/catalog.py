@@ -1,0 +1,235 @@
+"""Reads the definitions of tables and types from PostgreSQL's system catalogs.
+
+One statement reads all tables, so they are consistent. It takes no lock on them, so a migration does not delay it.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+from psycopg import sql
+
+from .connection import Session
+from .row_changes import ColumnType
+from .values import TEXT
+
+FIRST_USER_OID = 10_000
+
+
+class Attribute(msgspec.Struct, frozen=True, array_like=True):
+    """A column. ``version`` changes with each ALTER of it."""
+
+    number: int
+    name: str
+    type: int
+    modifier: int
+    generated: str  # "", s(tored) or v(irtual)
+    version: int
+    is_readable: bool
+    labels: tuple[tuple[int, str], ...]  # of its enum, each with its object id
+
+
+class PrimaryKey(msgspec.Struct, frozen=True, array_like=True):
+    """A primary key, without its INCLUDE columns."""
+
+    oid: int
+    columns: tuple[int, ...]
+    is_deferrable: bool
+    is_identity: bool  # REPLICA IDENTITY USING INDEX names its index
+    operator_schemas: tuple[str, ...]
+
+
+class Member(msgspec.Struct, frozen=True, array_like=True):
+    """The entry by which a publication has a table. Another ``oid`` means that the table was left out for a time."""
+
+    oid: int
+    columns: tuple[int, ...] | None  # its column list
+    has_filter: bool
+    is_by_ancestor: bool
+
+
+class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
+    """A row of pg_class with what belongs to it."""
+
+    oid: int
+    schema: str
+    name: str
+    quoted: str  # the name for SQL
+    kind: str  # relkind
+    is_partition: bool
+    is_logged: bool
+    identity: str  # relreplident
+    file: int  # changes with TRUNCATE, VACUUM FULL, and an ALTER that rewrites the rows
+    parents: tuple[tuple[int, int], ...]  # each with the transaction that has attached this table
+    began_attached: bool  # made by CREATE TABLE ... PARTITION OF, so it never had rows of its own
+    is_owned: bool
+    may_use_schema: bool
+    has_row_security: bool  # for this user
+    key: PrimaryKey | None
+    filled: tuple[str, ...]  # the columns that were added with a default for the rows that were there
+    columns: tuple[Attribute, ...]  # empty for partitions that were not asked for by name
+    member: Member | None
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{self.name}"
+
+
+class NamePattern(NamedTuple):
+    """A name with its schema, and perhaps a column. ``*`` and ``?`` are wildcards, except in quotation marks."""
+
+    parts: tuple[str, ...]  # as regular expressions that Python and PostgreSQL read alike
+    text: str
+    is_literal: bool
+
+    @classmethod
+    def parse(cls, text: str, count: int = 2) -> "NamePattern":
+        """Read ``count`` parts that dots separate. The first one is ``public`` if it is missing."""
+        quoted = r'"(?:[^"]|"")+"'
+        is_quoted = '"' in text and re.fullmatch(rf'(?:(?:{quoted}|[^".]+)(?:\.(?!$)|$)){{1,{count}}}', text)
+        parts = re.findall(rf'{quoted}|[^".]+', text) if is_quoted else text.rsplit(".", count - 1)
+        parts = ["public", *parts] if len(parts) < count else [parts[0] or "public", *parts[1:]]
+        expressions, is_literal = [], True
+        for part in parts:
+            if is_quoted and part.startswith('"'):
+                expressions.append(re.escape(part[1:-1].replace('""', '"')))
+            else:
+                expressions.append("".join({"*": ".*", "?": "."}.get(each) or re.escape(each) for each in part))
+                is_literal = is_literal and not {"*", "?"} & set(part)
+        return cls(tuple(expressions), ".".join(parts), is_literal)
+
+    def matches(self, *names: str) -> bool:
+        """Whether the first parts match these names."""
+        return all(re.fullmatch(part, name, re.DOTALL) for part, name in zip(self.parts, names, strict=False))
+
+    @property
+    def condition(self) -> sql.Composable:
+        """The condition for a table ``c`` in the schema ``n``. Wildcards match neither partitions nor views."""
+        found = sql.SQL("n.nspname ~ {} AND c.relname ~ {}").format(*(f"^{part}$" for part in self.parts))
+        ordinary = " AND c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'"
+        ordinary += " AND n.nspname NOT IN ('pg_catalog', 'information_schema') AND c.relname !~ '^ottla_connect_'"
+        return found if self.is_literal else found + sql.SQL(ordinary)
+
+
+_TABLES = """
+WITH RECURSIVE named AS (
+    SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {condition}
+), tree AS (
+    SELECT oid FROM named UNION SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = tree.oid
+)
+SELECT coalesce(json_agg(json_build_array(
+    c.oid::int8, n.nspname, c.relname, format('%I.%I', n.nspname, c.relname), c.relkind, c.relispartition,
+    c.relpersistence = 'p', c.relreplident, c.relfilenode::int8,
+    ARRAY(SELECT ARRAY[inhparent::int8, xmin::text::int8] FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno),
+    -- ATTACH PARTITION updates the rows of the columns, but not those of the system columns.
+    (SELECT count(DISTINCT (xmin::text, cmin::text)) = 1 FROM pg_attribute
+        WHERE attrelid = c.oid AND attnum IN (-1, 1)),
+    pg_has_role(c.relowner, 'USAGE'), has_schema_privilege(n.oid, 'USAGE') IS NOT FALSE, row_security_active(c.oid),
+    (SELECT json_build_array(k.oid::int8, k.conkey, k.condeferrable, i.indisreplident, ARRAY(
+            SELECT DISTINCT opcnamespace::regnamespace::text FROM pg_opclass WHERE oid = ANY(i.indclass::oid[])))
+        FROM pg_constraint k JOIN pg_index i ON i.indexrelid = k.conindid WHERE k.conrelid = c.oid AND k.contype = 'p'),
+    ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing ORDER BY attnum),
+    ARRAY(SELECT json_build_array(
+            a.attnum, a.attname, a.atttypid::int8, a.atttypmod, a.attgenerated, a.xmin::text::int8,
+            has_column_privilege(c.oid, a.attnum, 'SELECT') IS NOT FALSE,
+            ARRAY(SELECT json_build_array(e.oid::int8, e.enumlabel) FROM pg_type t JOIN pg_enum e
+                ON e.enumtypid = ANY(ARRAY[t.oid, t.typelem, t.typbasetype])
+                WHERE t.oid = a.atttypid AND a.atttypid >= 16384 ORDER BY e.oid))
+        FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
+        AND (NOT c.relispartition OR c.oid IN (SELECT oid FROM named)) ORDER BY a.attnum),
+    (WITH RECURSIVE up AS (
+            SELECT c.oid UNION SELECT inhparent FROM up JOIN pg_inherits ON inhrelid = up.oid AND c.relispartition)
+        SELECT json_build_array(m.oid::int8, m.columns, m.has_filter, m.relation <> c.oid)
+        FROM pg_publication p, LATERAL (
+            SELECT 1 AS rank, p.oid, NULL::int2[] AS columns, false AS has_filter, up.oid AS relation
+            FROM up WHERE p.puballtables
+            UNION ALL SELECT 3, r.oid, {lists}, up.oid
+            FROM up JOIN pg_publication_rel r ON r.prrelid = up.oid AND r.prpubid = p.oid
+            {schemas}
+        ) m WHERE p.pubname = {publication} ORDER BY m.relation = c.oid, m.rank LIMIT 1)
+) ORDER BY c.oid), '[]')::text
+FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace
+"""
+_SCHEMAS = """UNION ALL SELECT 2, s.oid, NULL, false, up.oid FROM up JOIN pg_class u ON u.oid = up.oid
+    JOIN pg_publication_namespace s ON s.pnnspid = u.relnamespace AND s.pnpubid = p.oid"""
+_TYPE = """
+SELECT typname, typtype, typbasetype::int8, typtypmod,
+    CASE WHEN typoutput = 'array_out'::regproc THEN typelem::int8 END, typdelim, format_type(oid, %s),
+    format_type(oid, -1)
+FROM pg_type WHERE oid = %s::int8::oid
+"""
+
+
+async def read_tables(session: Session, condition: sql.Composable, publication: str) -> dict[int, CatalogTable]:
+    """Return the tables that meet a condition, with their partitions and children, by object id."""
+    is_15 = session.version >= 150_000
+    statement = sql.SQL(_TABLES).format(
+        condition=condition,
+        publication=publication,
+        lists=sql.SQL("r.prattrs::int2[], r.prqual IS NOT NULL" if is_15 else "NULL, false"),
+        schemas=sql.SQL(_SCHEMAS if is_15 else ""),
+    )
+    found = msgspec.json.decode(await session.value(statement), type=list[CatalogTable])
+    return {table.oid: table for table in found}
+
+
+def any_of(patterns: Sequence[NamePattern]) -> sql.Composable:
+    """Return the condition for tables that match one of these patterns."""
+    return sql.SQL(" OR ").join(sql.SQL("({})").format(pattern.condition) for pattern in patterns)
+
+
+def with_oid(oid: int) -> sql.Composable:
+    """Return the condition for one table."""
+    return sql.SQL("c.oid = {}::int8::oid").format(oid)
+
+
+async def ancestors_of(session: Session, oid: int) -> list[int]:
+    """Return the tables of which a table is a partition now."""
+    statement = (
+        "WITH RECURSIVE up AS (SELECT oid FROM pg_class WHERE oid = %s::int8::oid AND relispartition UNION "
+        "SELECT inhparent FROM up JOIN pg_inherits ON inhrelid = up.oid) SELECT oid::int8 FROM up"
+    )
+    return [each for (each,) in await session.rows(statement, oid) if each != oid]
+
+
+class TypeInfo(NamedTuple):
+    """A type, with domains resolved."""
+
+    type: ColumnType
+    portable: str  # a built-in type that can have its values, for the header ``ottla.table``
+    cast: str  # its name in this database, without a length
+
+
+Types = Mapping[tuple[int, int], TypeInfo]
+"""Types by object id and modifier."""
+
+
+class TypeCache:
+    """The types that were looked up so far."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.known: dict[tuple[int, int], TypeInfo] = {}
+
+    async def load(self, wanted: Iterable[tuple[int, int]]) -> None:
+        """Look up types. One that has been dropped counts as text."""
+        for oid, modifier in wanted:
+            await self._type(oid, modifier)
+
+    async def _type(self, oid: int, modifier: int) -> TypeInfo:
+        if (oid, modifier) not in self.known:
+            self.known[oid, modifier] = await self._read(oid, modifier)
+        return self.known[oid, modifier]
+
+    async def _read(self, oid: int, modifier: int) -> TypeInfo:
+        found = await self._session.row(_TYPE, modifier, oid)
+        if found is None:
+            return TypeInfo(ColumnType(TEXT, -1, "text", "b"), "text", "text")
+        name, kind, base, base_modifier, element, delimiter, formatted, cast = found
+        if kind == "d":
+            info = await self._type(base, base_modifier)
+            return info._replace(type=info.type._replace(is_domain=True))
+        inner = None if element is None else await self._type(element, modifier)
+        if oid >= FIRST_USER_OID:
+            formatted = "text" if inner is None or inner.type.element else f"{inner.portable}[]"
+        return TypeInfo(ColumnType(oid, modifier, name, kind, inner and inner.type, delimiter), formatted, cast)

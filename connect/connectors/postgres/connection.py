@@ -1,0 +1,120 @@
+"""Connections to PostgreSQL: their session settings, their timeouts, and errors that say what to do."""
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import psycopg
+from psycopg import sql
+from psycopg.conninfo import conninfo_to_dict
+
+from ottla.client import ConfigError
+
+from ...secrets import Secret
+
+SOURCE_SETTINGS = (
+    # Each value has the same text in a query and in the log.
+    "client_encoding=UTF8",
+    "timezone=UTC",
+    "datestyle=ISO",
+    "intervalstyle=iso_8601",
+    "extra_float_digits=1",
+    "bytea_output=hex",
+    # A policy that would hide rows is an error, as in pg_dump.
+    "row_security=off",
+    # A lock that is waited for may block the application, or make it the victim of a deadlock (after 1 s by default).
+    "lock_timeout=300ms",
+    "default_transaction_isolation=read\\ committed",
+    "synchronous_commit=local",
+    "jit=off",
+)
+OPTIONS = " ".join(f"-c {setting}" for setting in SOURCE_SETTINGS)
+DEFAULTS = {
+    "fallback_application_name": "ottla",
+    "connect_timeout": "30",
+    "keepalives_idle": "20",
+    "keepalives_interval": "10",
+    "keepalives_count": "4",
+}
+"""Parameters of libpq that the URL may replace. A host that has vanished is noticed within a minute."""
+
+
+class Blocked(Exception):
+    """The source must wait. The message says for what, such as ``a lock on public.orders``."""
+
+
+async def connected(url: Secret, options: str | None = None, **parameters: str) -> psycopg.AsyncConnection[Any]:
+    """Connect to a database. ``options`` follow those of the URL. Raises ConfigError, and psycopg.Error."""
+    try:
+        given: dict[str, Any] = {**DEFAULTS, **conninfo_to_dict(url.reveal()), **parameters}
+        if options:
+            given["options"] = f"{given.get('options', os.environ.get('PGOPTIONS', ''))} {options}"
+        return await psycopg.AsyncConnection.connect(autocommit=True, **given)
+    except psycopg.ProgrammingError:  # its message has parts of the URL, which may be secret
+        raise ConfigError(
+            "url is not the address of a database.",
+            hint="It has the form postgresql://USER:PASSWORD@HOST:PORT/DATABASE.",
+        ) from None
+
+
+class Session:
+    """A connection of the source. A statement without a response within ``timeout_s`` ends it."""
+
+    def __init__(self, connection: psycopg.AsyncConnection[Any], timeout_s: float) -> None:
+        self.connection = connection
+        self.version = connection.info.server_version
+        self._timeout_s = timeout_s
+
+    async def execute(self, statement: sql.Composable | str, *arguments: Any) -> psycopg.AsyncCursor[Any]:
+        """Run a statement. Raises psycopg.Error, and TimeoutError."""
+        # Names may contain %, so a composed statement has literals instead of arguments.
+        text = statement.encode() if isinstance(statement, str) else statement.as_bytes(self.connection)
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(self._timeout_s, self._abort)
+        try:
+            return await self.connection.execute(text, arguments or None, prepare=False)
+        except psycopg.OperationalError as error:
+            if loop.time() >= timer.when() - 0.01:
+                raise TimeoutError(f"PostgreSQL has not responded for {self._timeout_s:g} s") from error
+            raise
+        finally:
+            timer.cancel()
+
+    async def row(self, statement: sql.Composable | str, *arguments: Any) -> Any:
+        """Return the first row of a query, or None."""
+        return await (await self.execute(statement, *arguments)).fetchone()
+
+    async def rows(self, statement: sql.Composable | str, *arguments: Any) -> list[Any]:
+        """Return all rows of a query."""
+        return await (await self.execute(statement, *arguments)).fetchall()
+
+    async def value(self, statement: sql.Composable | str, *arguments: Any) -> Any:
+        """Return the first value of a query, or None."""
+        found = await self.row(statement, *arguments)
+        return None if found is None else found[0]
+
+    @asynccontextmanager
+    async def transaction(self, locks: str, mode: str = "READ ONLY") -> AsyncIterator[None]:
+        """Run a transaction. Raises Blocked if it cannot have a lock on what ``locks`` names."""
+        await self.execute(f"BEGIN {mode}")
+        try:
+            yield
+        except Exception as error:
+            with suppress(psycopg.Error):
+                await self.execute("ROLLBACK")
+            if isinstance(error, psycopg.errors.LockNotAvailable | psycopg.errors.DeadlockDetected):
+                raise Blocked(f"a lock on {locks}") from error
+            raise
+        await self.execute("COMMIT")
+
+    async def aclose(self) -> None:
+        """Disconnect."""
+        await self.connection.close()
+
+    def _abort(self) -> None:
+        """End the connection. A request to cancel the statement would wait for the server, too."""
+        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self.connection.fileno())) as copy:
+            copy.shutdown(socket.SHUT_RDWR)

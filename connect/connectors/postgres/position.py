@@ -1,0 +1,249 @@
+"""The position of a source: a place in the server's log, and what each table was like there.
+
+The log has no record of what a migration does to existing rows. A column with a default, a new type, an attached
+partition or a table that takes another's name would make a copy differ in silence. So the position has a digest of each
+definition. ``reconcile`` compares it with the catalog, and decides whether the rows are copied again, and whether they
+replace all earlier ones as a new generation (see ``table_headers``). A needless copy only repeats records.
+"""
+
+import base64
+import zlib
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from .messages import as_lsn, position_of
+from .selection import Table
+
+WHOLE = 0
+"""In ``TableState.copies``: all rows, as opposed to those of one partition."""
+DIGEST = 4
+UNSENT, EXCLUDED = "....", "----"
+"""In ``TableState.columns``, in place of the digest of a type: the column is in no record."""
+
+
+class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A table at a position."""
+
+    oid: int = 0  # 0 once it is no longer read
+    schema: str = "public"
+    generation: int = 0
+    truncated: bool = False  # as in TableHeader
+    key: tuple[str, ...] = ()  # in the order of a record's key
+    constraint: int = 0  # the object id of the primary key
+    member: int = 0  # the object id of its entry in the publication
+    columns: str = ""  # for each column number, the digests of its name and of its type
+    former: tuple[str, ...] = ()  # digests of the names of columns that are gone; a copy may still have their values
+    versions: tuple[int, int] = (0, 0)  # change with each ALTER of a column of the key, and of any column
+    labels: tuple[int, int] = (0, 0)  # the highest object id of the labels of its enums, and their digest
+    partitions: dict[int, tuple[int, int]] = {}  # attachment and file; (0, 0) if only the log has shown the partition
+    snapshot: str = ""  # its item of the setting ``snapshots``
+    copies: tuple[int, ...] = ()  # what is left to copy: WHOLE, or object ids of partitions
+    after: tuple[str, ...] | None = None  # the primary key up to which ``copies[0]`` is copied
+
+    def copied_again(self) -> "TableState":
+        """Return this state with a copy of all rows ahead."""
+        return replace(self, copies=(WHOLE,), after=None)
+
+    def next_generation(self, now_us: int) -> "TableState":
+        """Return this state with a generation that replaces all earlier records."""
+        return replace(self, generation=max(self.generation + 1, now_us), truncated=True)
+
+    def has_had(self, column: str) -> bool:
+        """Whether the table has or had a column of this name."""
+        return _digest(column) in (*self.former, *(name for name, _ in _pairs(self.columns)))
+
+    def with_former(self, columns: Iterable[str]) -> "TableState":
+        """Return this state with more names of columns that are gone."""
+        return replace(self, former=tuple(sorted({*self.former, *map(_digest, columns)})))
+
+
+class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a position belongs to."""
+
+    slot: str
+    publication: str
+    system: str = ""
+    timeline: int = 0
+    upgraded: bool = False  # the source began before positions had an origin, and keeps the defaults of that time
+
+
+class Checkpoint(NamedTuple):
+    """A position. ``changes`` counts the stored changes of the first transaction after ``lsn``."""
+
+    lsn: int
+    changes: int
+    tables: Mapping[str, TableState]
+
+
+class PositionCodec:
+    """Writes checkpoints as JSON. Tables change seldom, so their part is reused."""
+
+    def __init__(self, origin: Origin) -> None:
+        self._origin = msgspec.to_builtins(origin)
+        self._tables: Mapping[str, TableState] | None = None
+        self._part: dict[str, Any] = {}
+
+    def encode(self, checkpoint: Checkpoint) -> dict[str, Any]:
+        """Return a position. ``copied`` has True for each table that is copied, or the last key of its copy."""
+        if checkpoint.tables is not self._tables:
+            tables = self._tables = checkpoint.tables
+            copied = {name: it.after or True for name, it in tables.items() if it.oid and (it.after or not it.copies)}
+            states = {name: replace(state, after=None) for name, state in tables.items()}
+            self._part = msgspec.json.decode(msgspec.json.encode({"copied": copied, "tables": states})) | self._origin
+        counted = {"changes": checkpoint.changes} if checkpoint.changes else {}
+        return {"lsn": as_lsn(checkpoint.lsn), **counted, **self._part}
+
+
+def origin_of(position: Mapping[str, Any], slot: str) -> Origin:
+    """Return what a stored position belongs to. ``slot`` is the setting."""
+    if "slot" in position:
+        return msgspec.convert(position, Origin)
+    return Origin(slot, slot, upgraded=True)
+
+
+def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, Table]) -> Checkpoint:
+    """Read a stored position. If it has no definitions, those of the published ``tables`` stand in."""
+    if "tables" in position:
+        states = msgspec.convert(position["tables"], dict[str, TableState], str_keys=True)
+    else:
+        states = {name: state_of(table) for name, table in tables.items() if table.entry.member is not None}
+        for name in (name for name in states if tables[name].entry.kind == "p"):
+            states[name] = replace(states[name], member=0)  # its changes have gone to the topics of its partitions
+    copied = position.get("copied", dict.fromkeys(states, True))
+    for name, state in states.items():
+        if state.oid and copied.get(name) is not True:
+            after = tuple(copied[name][: len(state.key)]) if name in copied else None
+            states[name] = replace(state, copies=state.copies or (WHOLE,), after=after)
+    return Checkpoint(position_of(position["lsn"]), position.get("changes", 0), states)
+
+
+def state_of(table: Table, old: TableState | None = None) -> TableState:
+    """Return the definition of a table. The rest is that of ``old``."""
+    old, entry = old or TableState(), table.entry
+    before = _pairs(old.columns if old.oid == entry.oid else "")
+    pairs = [(UNSENT, UNSENT)] * max((len(before), *(column.number for column in entry.columns)))
+    sent = {column.number for column in table.columns}
+    for column in entry.columns:
+        unsent = EXCLUDED if column.number in table.excluded else UNSENT
+        pairs[column.number - 1] = _digest(column.name), _digest(column.type) if column.number in sent else unsent
+    highest = max((oid for column in table.columns for oid, _ in column.labels), default=0)
+    return replace(
+        old,
+        oid=entry.oid,
+        schema=entry.schema,
+        key=table.key_names,
+        former=tuple(sorted({*old.former, *(name for name, _ in before)} - {UNSENT, *(name for name, _ in pairs)})),
+        constraint=0 if entry.key is None else entry.key.oid,
+        member=0 if entry.member is None else entry.member.oid,
+        columns="".join(name + kind for name, kind in pairs),
+        versions=(_crc([each.version for each in table.key]), _crc([each.version for each in table.columns])),
+        labels=(highest, _labels(table, highest)) if highest else (0, 0),
+        partitions={each.table.oid: (each.attachment, each.table.file) for each in table.partitions},
+    )
+
+
+class Verdict(NamedTuple):
+    """The next state of a table. ``reason`` is set if rows have changed without a record in the log."""
+
+    state: TableState
+    reason: str = ""
+
+
+def reconcile(
+    old: TableState | None, table: Table, snapshot: str, now_us: int, *, is_via_root: bool, follows_migrations: bool
+) -> Verdict:
+    """Compare a table with its state. A higher generation in the result must be announced, unless ``old`` is None."""
+    new = replace(state_of(table, old), snapshot=snapshot)
+    if old is None:
+        return Verdict(replace(new, generation=now_us).copied_again())
+    if old.oid != new.oid:
+        reason = "another table has taken its name" if old.oid else "it was not read for a time"
+        return Verdict(new.next_generation(now_us).copied_again(), reason)
+    if old.member != new.member:
+        return Verdict(new.next_generation(now_us).copied_again(), "the publication has lacked it for a time")
+    if old.key != new.key:
+        return Verdict(new.next_generation(now_us).copied_again(), "it has another primary key")
+    if snapshot and snapshot != old.snapshot:
+        new = new.copied_again()
+    is_rewritten = any(
+        file and new.partitions.get(oid, (0, file))[1] != file for oid, (_, file) in old.partitions.items()
+    )
+    if reason := _why_rows_are_gone(old, new, table, is_rewritten, is_via_root):
+        return Verdict(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
+    if reason := _why_values_differ(old, new, table, is_rewritten):
+        return Verdict(new.copied_again() if follows_migrations else new, reason)
+    attached = [
+        each.table
+        for each in table.partitions
+        if not each.began_attached and not any(old.partitions.get(each.table.oid, ()))
+    ]
+    if attached:
+        more = tuple(each.oid for each in attached) if follows_migrations else ()
+        return Verdict(replace(new, copies=new.copies + more), f"{', '.join(map(str, attached))} was attached")
+    return Verdict(new)
+
+
+def renamed_exclusion(old: TableState, table: Table) -> str | None:
+    """Return a column that ``exclude_columns`` has named until it was renamed. It must not reach the topic."""
+    pairs = _pairs(old.columns if old.oid == table.entry.oid else "")
+    for column in table.columns:
+        name, kind = pairs[column.number - 1] if column.number <= len(pairs) else ("", "")
+        if kind == EXCLUDED and name != _digest(column.name):
+            return column.name
+    return None
+
+
+def _why_rows_are_gone(old: TableState, new: TableState, table: Table, is_rewritten: bool, is_via_root: bool) -> str:
+    for oid, (attachment, _) in old.partitions.items():
+        if oid not in new.partitions or attachment not in (0, new.partitions[oid][0]):
+            return "a partition was detached or dropped"
+    if is_rewritten and is_via_root and table.entry.kind == "p":
+        return "a partition was truncated or rewritten"  # such a publication does not send the TRUNCATE of a partition
+    before, after = _pairs(old.columns), _pairs(new.columns)
+    is_retyped = any(before[each.number - 1 : each.number] != [after[each.number - 1]] for each in table.key)
+    if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):
+        return "a column of its primary key was altered"
+    if any(column.labels for column in table.key) and _has_new_labels(old, table):
+        return "a value of an enum was renamed"
+    return ""
+
+
+def _why_values_differ(old: TableState, new: TableState, table: Table, is_rewritten: bool) -> str:
+    before, after = _pairs(old.columns), _pairs(new.columns)
+    filled = {name for each in table.partitions for name in each.table.filled}
+    has_lost_one = (UNSENT, UNSENT) in after[len(before) :]  # it was added and dropped, and its name is unknown
+    for column in table.columns:
+        if column.number <= len(before):
+            if before[column.number - 1] != after[column.number - 1]:
+                return f"the column {column.name} has a new name or type, or was left out before"
+        elif column.name in filled or column.generated or has_lost_one or old.has_had(column.name):
+            return f"the column {column.name} was added with values"
+    if is_rewritten and old.versions[1] != new.versions[1]:
+        return "ALTER TABLE has rewritten its rows"
+    if old.constraint != new.constraint:
+        return "its primary key was made again"
+    return "a value of an enum was renamed" if _has_new_labels(old, table) else ""
+
+
+def _has_new_labels(old: TableState, table: Table) -> bool:
+    return bool(old.labels[0]) and _labels(table, old.labels[0]) not in (old.labels[1], _crc([]))
+
+
+def _labels(table: Table, highest: int) -> int:
+    return _crc(sorted({label for column in table.columns for label in column.labels if label[0] <= highest}))
+
+
+def _pairs(columns: str) -> list[tuple[str, str]]:
+    starts = range(0, len(columns), 2 * DIGEST)
+    return [(columns[at : at + DIGEST], columns[at + DIGEST : at + 2 * DIGEST]) for at in starts]
+
+
+def _crc(value: object) -> int:
+    return zlib.crc32(msgspec.json.encode(value))
+
+
+def _digest(value: object) -> str:
+    return base64.b64encode(_crc(value).to_bytes(4, "big")[:3]).decode()

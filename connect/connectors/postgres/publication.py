@@ -1,0 +1,181 @@
+"""What a source keeps on the server: its replication slot and, unless an administrator has made one, its publication.
+
+A publication whose comment names the connector is the source's own, and so is the slot of the same name. The source
+changes no other publication, and takes no slot that another source is known to have.
+"""
+
+import asyncio
+import logging
+import re
+import zlib
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from psycopg import sql
+
+from ottla.client import ConfigError, OttlaError
+
+from .connection import Session
+from .messages import as_lsn, position_of
+from .position import Origin
+from .replication import Replication, Server
+from .selection import Publication, Table
+
+log = logging.getLogger("ottla.connect")
+
+FREE_S = 5.0
+SHARED = "ottla"
+"""The default name of the slot and the publication. The source that creates this publication has both."""
+COMMENT = "Maintained by Ottla for the source "
+RESET = "Copy the tables again: ottla connect offsets NAME --reset"
+OPERATIONS = "insert", "update", "delete", "truncate"
+
+
+def named_slot(connector: str) -> str:
+    """Return the slot of a connector that cannot have the default one. Different connectors have different ones."""
+    if re.fullmatch(r"[a-z0-9_]{0,57}", connector):
+        return f"{SHARED}_{connector}" if connector else SHARED
+    return f"{SHARED}_{re.sub(r'[^a-z0-9]', '_', connector.lower())[:48]}_{zlib.crc32(connector.encode()):08x}"
+
+
+# --- the publication -------------------------------------------------------------------------------------------------
+
+
+async def read_publication(session: Session, name: str, comment: str) -> Publication:
+    """Describe a publication. ``comment`` is the one that this source gives its own."""
+    found = await session.row(
+        "SELECT to_jsonb(p), obj_description(oid, 'pg_publication'), pg_has_role(pubowner, 'USAGE') "
+        "FROM pg_publication p WHERE pubname = %s",
+        name,
+    )
+    is_18 = session.version >= 180_000
+    if found is None:
+        return Publication(name, is_ours=True, has_generated=is_18)
+    row, has, is_owned = found
+    is_ours = is_owned and has == comment
+    omitted = tuple(operation for operation in OPERATIONS if not row[f"pub{operation}"])
+    return Publication(name, is_ours, True, has, row["pubviaroot"], row.get("pubgencols") == "s", omitted)
+
+
+async def own_publication(session: Session, comment: str) -> str | None:
+    """Return the name of the publication that has this comment."""
+    statement = "SELECT pubname FROM pg_publication WHERE obj_description(oid, 'pg_publication') = %s ORDER BY oid DESC"
+    name: str | None = await session.value(statement, comment)
+    return name
+
+
+async def mark_publication(session: Session, name: str, comment: str, *, creates: bool) -> None:
+    """Make a publication the source's own. Within a transaction."""
+    publication = sql.Identifier(name)
+    if creates:
+        await session.execute(sql.SQL("CREATE PUBLICATION {}").format(publication))
+    if session.version >= 180_000:  # otherwise a generated column makes UPDATE fail under REPLICA IDENTITY FULL
+        command = sql.SQL("ALTER PUBLICATION {} SET (publish_generated_columns = stored)")
+        await session.execute(command.format(publication))
+    await session.execute(sql.SQL("COMMENT ON PUBLICATION {} IS {}").format(publication, comment))
+
+
+async def publish(session: Session, name: str, tables: Mapping[str, Table], kept: Collection[int]) -> bool:
+    """Make the source's own publication have ``tables``, and of others only ``kept``. Return whether it has changed.
+
+    Raises Blocked. A table is dropped in a transaction of its own, since the application may depend on that.
+    """
+    statement = (
+        "SELECT prrelid::int8, prrelid::regclass::text FROM pg_publication_rel r JOIN pg_publication p "
+        "ON p.oid = r.prpubid WHERE pubname = %s"
+    )
+    members = dict(await session.rows(statement, name))
+    wanted = {table.entry.oid: table.entry.quoted for table in tables.values()}
+    changes = [("DROP", table) for oid, table in members.items() if oid not in wanted and oid not in kept]
+    changes += [("ADD", table) for oid, table in wanted.items() if oid not in members]
+    for action, table in changes:
+        async with session.transaction(table, "READ WRITE"):
+            command = sql.SQL("ALTER PUBLICATION {} {} TABLE ONLY {}")
+            await session.execute(command.format(sql.Identifier(name), sql.SQL(action), sql.SQL(table)))
+    return bool(changes)
+
+
+async def drop_publication(session: Session, name: str) -> None:
+    """Remove a publication, if there is one."""
+    await session.execute(sql.SQL("DROP PUBLICATION IF EXISTS {}").format(sql.Identifier(name)))
+
+
+# --- the slot --------------------------------------------------------------------------------------------------------
+
+
+class Slot(NamedTuple):
+    """A replication slot."""
+
+    is_ours: bool  # whether it is one of pgoutput in this database
+    process: int | None  # that reads it
+    confirmed: int
+    is_lost: bool
+    held_bytes: int | None
+
+
+async def read_slot(session: Session, name: str) -> Slot | None:
+    """Describe a slot, if there is one."""
+    found = await session.row(
+        "SELECT (plugin = 'pgoutput' AND database = current_database()) IS TRUE, active_pid, "
+        "coalesce(confirmed_flush_lsn::text, '0/0'), wal_status = 'lost', pg_wal_lsn_diff(CASE WHEN "
+        "pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn)::int8 "
+        "FROM pg_replication_slots WHERE slot_name = %s",
+        name,
+    )
+    return None if found is None else Slot(found[0], found[1], position_of(found[2]), bool(found[3]), found[4])
+
+
+async def free_slot(session: Session, name: str) -> Slot | None:
+    """Return a slot once the server has noticed that its last connection has ended. Raises OttlaError."""
+    until_s = asyncio.get_running_loop().time() + FREE_S
+    while (slot := await read_slot(session, name)) is not None:
+        if not slot.is_ours:
+            raise ConfigError(f"the slot {name} belongs to another database or program.", hint="Set another slot.")
+        if slot.process is None:
+            break
+        if asyncio.get_running_loop().time() > until_s:
+            raise OttlaError(
+                f"another connection reads the slot {name}, in the server's process {slot.process}.",
+                hint="Each source needs its own slot.",
+            )
+        await asyncio.sleep(0.02)
+    return slot
+
+
+async def check_position(replication: Replication, server: Server, origin: Origin, slot: Slot | None, lsn: int) -> None:
+    """Check that the server has every change after a stored position, and all before it. Raises ConfigError."""
+    if origin.system not in ("", server.system):
+        raise ConfigError(f"the position in the slot {origin.slot} belongs to another server.", hint=RESET)
+    if slot is None or slot.is_lost:
+        why = "has no slot" if slot is None else "has deleted the changes for the slot"
+        raise ConfigError(f"the server {why} {origin.slot}, so changes are missing.", hint=RESET)
+    if slot.confirmed > lsn:
+        raise ConfigError(
+            f"the slot {origin.slot} is at {as_lsn(slot.confirmed)}, and the source at {as_lsn(lsn)}, so changes are "
+            "missing. The slot was made again, or another client has read it.",
+            hint=RESET,
+        )
+    end: int | None = server.flushed
+    if origin.timeline not in (0, server.timeline):
+        is_later = server.timeline > origin.timeline
+        end = await replication.end_of_timeline(origin.timeline, server.timeline) if is_later else None
+    if end is None or end < lsn:
+        raise ConfigError(
+            f"the server lacks changes that the source has read up to {as_lsn(lsn)}, as after a restore or a failover.",
+            hint=RESET,
+        )
+
+
+async def check_free_slots(session: Session) -> None:
+    """Check that the server can have another slot. Raises ConfigError."""
+    statement = "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots"
+    if await session.value(statement) <= 0:
+        raise ConfigError("all replication slots are in use.", hint="Drop one, or raise max_replication_slots.")
+
+
+async def drop_slot(session: Session, name: str) -> None:
+    """Remove a slot of this database, if there is one. Raises OttlaError if a connection reads it."""
+    slot = await read_slot(session, name)
+    if slot is not None and slot.is_ours and await free_slot(session, name) is not None:
+        await session.execute("SELECT pg_drop_replication_slot(%s)", name)
+        log.info("The replication slot %s is dropped.", name)

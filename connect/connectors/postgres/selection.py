@@ -1,0 +1,212 @@
+"""Chooses the tables and columns that a source reads, and finds what keeps a table from being copied exactly."""
+
+import zlib
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from .catalog import Attribute, CatalogTable, NamePattern
+
+
+class Publication(NamedTuple):
+    """A publication. One that does not exist yet is described as the source would create it."""
+
+    name: str
+    is_ours: bool  # whether the source may change it
+    exists: bool = False
+    comment: str | None = None
+    is_via_root: bool = False
+    has_generated: bool = False  # publish_generated_columns = stored
+    omitted: tuple[str, ...] = ()  # operations that it does not publish
+
+
+class Partition(NamedTuple):
+    """A table that has rows of a partitioned table."""
+
+    table: CatalogTable
+    attachment: int  # changes if it, or a table between it and the root, is detached and attached again
+    began_attached: bool
+
+
+class Table(NamedTuple):
+    """A table that the settings name."""
+
+    entry: CatalogTable
+    partitions: tuple[Partition, ...]  # a table that is not partitioned is its own
+    columns: tuple[Attribute, ...]  # those that records have
+    excluded: frozenset[int]  # the numbers of the columns in ``exclude_columns``
+    is_required: bool  # named without a wildcard, or a child of such a table
+
+    def __str__(self) -> str:
+        return str(self.entry)
+
+    @property
+    def key(self) -> tuple[Attribute, ...]:
+        """The columns of the primary key, in its order."""
+        by_number = {column.number: column for column in self.entry.columns}
+        return () if self.entry.key is None else tuple(by_number[number] for number in self.entry.key.columns)
+
+    @property
+    def key_names(self) -> tuple[str, ...]:
+        """The columns of the primary key, in the order of the table. A record's key has this order."""
+        return tuple(column.name for column in sorted(self.key, key=lambda column: column.number))
+
+
+class Problem(NamedTuple):
+    """Why a table cannot be read, and the remedy."""
+
+    reason: str
+    hint: str = ""
+    breaks_writes: bool = False  # whether PostgreSQL refuses UPDATE and DELETE while the table is published
+
+
+class Selection:
+    """The settings that choose tables and columns."""
+
+    def __init__(
+        self, tables: Sequence[str], exclude_tables: Sequence[str], exclude_columns: Sequence[str], generated: bool
+    ) -> None:
+        self.patterns = [NamePattern.parse(each) for each in tables]
+        self.excluded_tables = [NamePattern.parse(each) for each in exclude_tables]
+        self.excluded_columns = [NamePattern.parse(each, 3) for each in exclude_columns]
+        self.has_generated = generated
+
+    def tables(self, catalog: Mapping[int, CatalogTable]) -> dict[str, Table]:
+        """Return the chosen tables by name. Children by inheritance are tables of their own."""
+        children = _children(catalog)
+        found: dict[str, Table] = {}
+        for pattern in self.patterns:
+            matched = [each for each in catalog.values() if pattern.matches(each.schema, each.name)]
+            left = [each for each in matched if pattern.is_literal or not each.is_partition]
+            while left:
+                entry = left.pop(0)
+                if any(each.matches(entry.schema, entry.name) for each in self.excluded_tables):
+                    continue
+                if pattern.is_literal or str(entry) not in found:
+                    found[str(entry)] = self.table(entry, children, pattern.is_literal)
+                left += [child for child in children[entry.oid] if not child.is_partition]
+        return found
+
+    def table(self, entry: CatalogTable, children: Mapping[int, list[CatalogTable]], is_required: bool = True) -> Table:
+        """Return one table with the columns that its records have."""
+        key = () if entry.key is None else entry.key.columns
+        listed = None if entry.member is None or entry.member.is_by_ancestor else entry.member.columns
+        excluded = frozenset(
+            each.number for each in entry.columns if self.excludes(entry.schema, entry.name, each.name)
+        )
+        columns = tuple(
+            column
+            for column in entry.columns
+            if column.number not in excluded
+            and (listed is None or column.number in listed)
+            and (not column.generated or self.has_generated or column.number in key)
+        )
+        return Table(entry, tuple(_partitions(entry, children, 0, True)), columns, excluded, is_required)
+
+    def one(self, catalog: Mapping[int, CatalogTable], oid: int) -> Table | None:
+        """Return the table with this object id, if it exists."""
+        return self.table(catalog[oid], _children(catalog)) if oid in catalog else None
+
+    def excludes(self, schema: str, table: str, column: str) -> bool:
+        """Whether ``exclude_columns`` names a column."""
+        return any(pattern.matches(schema, table, column) for pattern in self.excluded_columns)
+
+    def missing(self, catalog: Mapping[int, CatalogTable]) -> list[NamePattern]:
+        """Return the names without wildcards that no table has."""
+        literals = (pattern for pattern in self.patterns if pattern.is_literal)
+        return [each for each in literals if not any(each.matches(it.schema, it.name) for it in catalog.values())]
+
+    def unused_exclusions(self, tables: Mapping[str, Table]) -> list[NamePattern]:
+        """Return the items of ``exclude_columns`` that match no column."""
+        names = [(it.entry.schema, it.entry.name, each.name) for it in tables.values() for each in it.entry.columns]
+        return [pattern for pattern in self.excluded_columns if not any(pattern.matches(*name) for name in names)]
+
+
+def _children(catalog: Mapping[int, CatalogTable]) -> Mapping[int, list[CatalogTable]]:
+    children = defaultdict(list)
+    for entry in catalog.values():
+        for parent, _ in entry.parents:
+            children[parent].append(entry)
+    return children
+
+
+def _partitions(
+    entry: CatalogTable, children: Mapping[int, list[CatalogTable]], attachment: int, began_attached: bool
+) -> Iterator[Partition]:
+    if entry.kind != "p":
+        yield Partition(entry, attachment, began_attached)
+        return
+    for child in children[entry.oid]:
+        below = zlib.crc32(repr(child.parents).encode(), attachment)
+        yield from _partitions(child, children, below, began_attached and child.began_attached)
+
+
+# --- what keeps a table from being copied ----------------------------------------------------------------------------
+
+
+def problem_of(table: Table, publication: Publication) -> Problem | None:
+    """Return the first reason against a table, or None."""
+    problems = (*_of_definition(table, publication), *_of_rights(table), *_of_publication(table, publication))
+    return next((each for each in problems if each.breaks_writes), next(iter(problems), None))
+
+
+def _of_definition(table: Table, publication: Publication) -> Iterator[Problem]:
+    entry = table.entry
+    if entry.kind not in ("r", "p"):
+        yield Problem(f"{table} is no table, so the server does not log its changes.")
+        return
+    if entry.key is None:
+        hint = "Add one, or name the table in exclude_tables."
+        yield Problem(f"the table {table} has no primary key, so its changes have no record key.", hint, True)
+        return
+    if entry.key.is_deferrable:
+        reason = f"the primary key of {table} is DEFERRABLE, so it cannot identify the row of a change."
+        yield Problem(reason, "Make it NOT DEFERRABLE.", True)
+    for column in table.key:
+        if column.number in table.excluded:
+            yield Problem(f"exclude_columns has {column.name}, which is in the primary key of {table}.")
+        if column.generated and not publication.has_generated:
+            reason = f"the primary key of {table} has the generated column {column.name}, which is not published."
+            yield Problem(reason, "This needs PostgreSQL 18, and publish_generated_columns = stored.", True)
+    for each in (partition.table for partition in table.partitions):
+        default = f"Run: ALTER TABLE {each.quoted} REPLICA IDENTITY DEFAULT"
+        if each.kind != "r" or not each.is_logged:
+            yield Problem(f"{each} is unlogged or foreign, so the server does not log its changes.")
+        elif each.identity == "n" or (each.identity == "i" and not (each.key and each.key.is_identity)):
+            yield Problem(f"the server does not log the primary keys of the rows that {each} loses.", default, True)
+        elif each.identity == "f" and publication.has_generated:
+            for name in (column.name for column in entry.columns if column.generated == "v"):
+                reason = f"{each} has REPLICA IDENTITY FULL and the virtual column {name}, which cannot be published."
+                yield Problem(reason, default, True)
+
+
+def _of_rights(table: Table) -> Iterator[Problem]:
+    entry = table.entry
+    if not entry.may_use_schema or not all(column.is_readable for column in table.columns):
+        yield Problem(
+            f"the user of url may not read {table}.", f"GRANT SELECT ON {entry.quoted}, and USAGE on its schema."
+        )
+    if entry.has_row_security:
+        yield Problem(f"row-level security may hide rows of {table} from the user of url.", "Give the user BYPASSRLS.")
+
+
+def _of_publication(table: Table, publication: Publication) -> Iterator[Problem]:
+    entry, member, name = table.entry, table.entry.member, publication.name
+    if publication.is_ours:
+        if member is None and not entry.is_owned:
+            yield Problem(
+                f"the user of url does not own {table}, so it cannot publish it.",
+                f"Let the owner run CREATE PUBLICATION NAME FOR TABLE {entry.quoted}, and set publication = NAME.",
+            )
+    elif member is None:
+        hint = f'Let its owner run: ALTER PUBLICATION "{name}" ADD TABLE {entry.quoted}'
+        yield Problem(f"the publication {name} does not have {table}.", hint)
+    elif member.is_by_ancestor and publication.is_via_root:
+        yield Problem(f"the publication {name} sends the changes of {table} as those of its root.", "Name the root.")
+    elif not set(table.key) <= set(table.columns):
+        yield Problem(f"the column list of {table} in the publication {name} lacks a column of the primary key.")
+    elif entry.kind == "p" and not publication.is_via_root:
+        for each in (partition.table for partition in table.partitions):
+            if each.member is not None and (each.member.columns or each.member.has_filter):
+                reason = f"the publication {name} has a column list or row filter for {each}, a partition of {table}."
+                yield Problem(reason, f"Give it for {table}, with publish_via_partition_root.")

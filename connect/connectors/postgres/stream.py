@@ -1,0 +1,445 @@
+"""The loop of a source: it merges the server's changes, the pieces of copies, and migrations into one order.
+
+Three things happen at a place in the log, between two transactions:
+
+* A *piece* of a copy is written once the log has passed the snapshot that has read it (see ``pieces``).
+* The catalog is read every second. The source's own publication follows it at once, since the application may depend
+  on that. What it means for the records (see ``position``) is a *migration*, and is applied once the log has passed
+  the reading, so that no change of an old definition comes after a new generation or a copy.
+* The position of a keepalive is stored, so that the server can delete its log, or shut down.
+
+Every item has a position, and the slot is never confirmed beyond a stored one.
+"""
+
+import asyncio
+import logging
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.client import ConfigError
+
+from ...model import Bad, CaughtUp, Item, Items, Position, Waiting
+from .catalog import TypeCache, ancestors_of, any_of, read_tables
+from .changes import Changes, Incomplete, Output, TableWriter
+from .connection import Blocked, Session
+from .messages import Relation
+from .pieces import Reader, Snapshot, TableChanged, read_status, watermark
+from .position import Checkpoint, PositionCodec, TableState, Verdict, reconcile, renamed_exclusion
+from .publication import RESET, publish, read_publication
+from .replication import Replication
+from .selection import Problem, Publication, Selection, Table, problem_of
+
+log = logging.getLogger("ottla.connect")
+
+RECORDS = 2_000
+"""So many messages of the server are decoded at once."""
+CHECK_S = 1.0
+"""The pause between two readings of the catalog. It is longer if they would take more than 2 % of the time."""
+RETRY_S, REPORT_S, VISIBLE_S = 0.05, 1.0, 0.5
+"""What is blocked is tried again after the first time, and reported after the second. Commits are awaited so long."""
+MOVE_ON_BYTES, MOVE_ON_S = 16 << 20, 10.0
+"""If only other tables change, the position moves on after so much, so that the server may delete its log."""
+PAGE = 8192
+FORGOTTEN_MAX = 100
+"""The position keeps the generations of so many tables that are no longer read."""
+
+
+class Survey(NamedTuple):
+    """The tables that the settings name, at one moment."""
+
+    publication: Publication
+    tables: dict[str, Table]  # that exist
+    problems: dict[str, Problem]  # also for names that no table has
+    missing: frozenset[str]
+
+    @property
+    def usable(self) -> dict[str, Table]:
+        """The tables without a problem."""
+        return {name: table for name, table in self.tables.items() if name not in self.problems}
+
+
+class Context(NamedTuple):
+    """The connection and the settings of a source."""
+
+    session: Session
+    types: TypeCache
+    selection: Selection
+    output: Output
+    publication: str
+    comment: str  # of the source's own publication
+    snapshots: Callable[[Table], str]
+    follows_migrations: bool
+
+    async def survey(self, publication: Publication | None = None) -> Survey:
+        """Read the catalog."""
+        publication = publication or await read_publication(self.session, self.publication, self.comment)
+        catalog = await read_tables(self.session, any_of(self.selection.patterns), self.publication)
+        tables = self.selection.tables(catalog)
+        await self.types.load((each.type, each.modifier) for table in tables.values() for each in table.columns)
+        missing = frozenset(pattern.text for pattern in self.selection.missing(catalog))
+        problems = {name: Problem(f"there is no table {name}.") for name in sorted(missing)}
+        topics: dict[str, tuple[str, str]] = {}
+        for name, table in sorted(tables.items(), key=lambda item: item[1].entry.oid):
+            exact = self.output.topic.format(schema=table.entry.schema, table=table.entry.name)
+            other, as_named = topics.setdefault(
+                self.output.topic_of(table.entry.schema, table.entry.name), (name, exact)
+            )
+            if (problem := problem_of(table, publication)) is not None:
+                problems[name] = problem
+            elif as_named != exact:
+                problems[name] = Problem(f"{name} would have the topic of {other}.", "Read it with another source.")
+        return Survey(publication, tables, problems, missing)
+
+    def reader(self) -> Reader:
+        """Return a reader of tables."""
+        as_texts = self.output.envelope is not None
+        return Reader(self.session, self.selection, self.types, self.publication, as_texts=as_texts)
+
+    def writer(self, table: Table, state: TableState) -> TableWriter:
+        """Return the writer for a table as the catalog has it."""
+        return TableWriter.of(self.output, table, state, self.types.known)
+
+    def reconciled(self, survey: Survey, states: Mapping[str, TableState], now_us: int) -> dict[str, Verdict]:
+        """Return the tables whose states differ from the catalog."""
+        options = {"is_via_root": survey.publication.is_via_root, "follows_migrations": self.follows_migrations}
+        found = {
+            name: reconcile(states.get(name), table, self.snapshots(table), now_us, **options)
+            for name, table in survey.usable.items()
+        }
+        for name, state in states.items():
+            if name not in survey.tables and name not in survey.missing:
+                found[name] = Verdict(TableState(schema=state.schema, generation=state.generation))
+        return {name: verdict for name, verdict in found.items() if verdict.state != states.get(name)}
+
+
+class Migration(NamedTuple):
+    """A catalog that differs from the states of the tables, and waits until the changes have reached ``until``."""
+
+    survey: Survey
+    until: int
+    time_us: int
+
+
+class Stream:
+    """Reads a slot that has been started."""
+
+    def __init__(self, context: Context, replication: Replication, changes: Changes, codec: PositionCodec) -> None:
+        self._context, self._replication, self._changes, self._codec = context, replication, changes, codec
+        self._session, self._name = context.session, context.output.source
+        self._reader = context.reader()
+        self._survey: Survey | None = None
+        self._snapshot: Snapshot | None = None  # with which the catalog was read; None if it must be read again
+        self._migration: Migration | None = None
+        self._reading: asyncio.Task[None] | None = None
+        self._blocked: dict[str, tuple[str, float]] = {}  # for each activity, what it waits for, and since when
+        self._reported = ""
+        self._end = 0  # of the server's log at the last check
+        self._check_s = self._copy_s = 0.0  # when these are due
+        self._stored = changes.committed, time.monotonic()
+
+    async def items(self) -> AsyncGenerator[Items, None]:
+        """Yield for ever."""
+        changes = self._changes
+        try:
+            await self._check()
+            while True:
+                due_s = min(self._check_s, self._copy_s) if self._can_copy() else self._check_s
+                received = await self._replication.receive(RECORDS, max(0.0, due_s - time.monotonic()))
+                messages = deque(received.messages)
+                while messages:
+                    if (relation := changes.receive(messages, self._next_event())) is not None:
+                        async for item in self._patiently(partial(self._bind, relation)):
+                            yield item
+                        continue
+                    async for item in self._step(has_progress=True):
+                        yield item
+                if changes.is_between:
+                    changes.committed = max(changes.committed, received.reached)
+                if time.monotonic() >= self._check_s:
+                    await self._check()
+                async for item in self._step(has_progress=self._moves_on(received.wants_reply)):
+                    yield item
+                for item in self._progress(has_backlog=bool(received.messages) and not received.reached):
+                    yield item
+        finally:
+            if self._reading is not None:
+                self._reading.cancel()
+                await asyncio.gather(self._reading, return_exceptions=True)
+
+    async def _step(self, *, has_progress: bool) -> AsyncIterator[Items]:
+        """Yield what was made, and do what is due at this place in the log."""
+        changes = self._changes
+        async for item in self._completed():
+            yield item
+        piece = changes.piece
+        if changes.is_between and piece is not None and self._has_reached(piece.until):
+            name, has_progress = str(piece.table), True
+            state = changes.states[name]
+            changes.made += self._context.writer(piece.table, state).copied(piece, changes.committed)
+            changes.set_state(name, replace(state, after=piece.last, copies=state.copies[piece.last is None :]))
+            if not changes.states[name].copies:
+                log.info("%s has copied %s.", self._name, name)
+        if changes.is_between and self._migration is not None and self._has_reached(self._migration.until):
+            self._migrate(self._migration)
+            has_progress = True
+        made = self._take(len(changes.made), changes.checkpoint) if changes.made or has_progress else None
+        if self._can_copy() and time.monotonic() >= self._copy_s:
+            asked = asyncio.Event()  # the server works on the next rows while these are written
+            self._reading = asyncio.create_task(self._read_piece(asked))
+            await asked.wait()
+        if made is not None and not changes.is_skipping:
+            yield made
+        if self._reading is not None:
+            await self._reading
+            self._reading = None
+
+    def _take(self, count: int, checkpoint: Checkpoint) -> Items:
+        """Return the first records as one item, which is stored as a whole together with its position."""
+        entries, self._changes.made = self._changes.made[:count], self._changes.made[count:]
+        made: list[Item] = []
+        for entry in entries:
+            made += (entry.records or ()) if isinstance(entry, Incomplete) else (entry,)
+        self._stored = checkpoint.lsn, time.monotonic()
+        return up_to(made, self._codec.encode(checkpoint))
+
+    def _next_event(self) -> int | None:
+        waiting = self._changes.piece or self._migration
+        return None if waiting is None else waiting.until
+
+    def _has_reached(self, lsn: int) -> bool:
+        # The server also flushes whole pages, and then the end of its log may lie within a record.
+        return self._changes.committed >= (lsn if lsn % PAGE else lsn - PAGE)
+
+    def _moves_on(self, is_asked: bool) -> bool:
+        lsn, stored_s = self._stored
+        ahead = self._changes.committed - lsn
+        return ahead > 0 and (is_asked or ahead > MOVE_ON_BYTES or time.monotonic() - stored_s > MOVE_ON_S)
+
+    # --- what the source waits for -----------------------------------------------------------------------------------
+
+    def _block(self, activity: str, reason: Blocked | None) -> None:
+        if reason is None:
+            self._blocked.pop(activity, None)
+        else:
+            self._blocked[activity] = str(reason), self._blocked.get(activity, ("", time.monotonic()))[1]
+
+    def _progress(self, *, has_backlog: bool) -> list[Items]:
+        """Return what the source waits for if that has changed, or that it has read everything."""
+        reasons = [reason for reason, since_s in self._blocked.values() if time.monotonic() - since_s >= REPORT_S]
+        problems = {} if self._survey is None else self._survey.problems
+        reasons += (f"the repair of {name}: {each.reason} {each.hint}".rstrip(". ") for name, each in problems.items())
+        reason = next(iter(reasons), "")
+        if reason != self._reported:
+            self._reported = reason
+            return [Waiting(reason)]
+        changes = self._changes
+        is_busy = has_backlog or reason or self._blocked or self._migration or not changes.is_between
+        is_copying = any(state.copies for state in changes.states.values())
+        return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp()]
+
+    async def _patiently(self, attempt: Callable[[], Awaitable[None]]) -> AsyncIterator[Items]:
+        """Try until it is not blocked. No later change may pass it."""
+        while True:
+            try:
+                await attempt()
+                self._block("changes", None)
+                return
+            except Blocked as reason:
+                self._block("changes", reason)
+            self._replication.send_status(asks=False)
+            for item in self._progress(has_backlog=True):
+                yield item
+            await asyncio.sleep(RETRY_S)
+
+    async def _until_visible(self) -> None:
+        """Wait until queries see all transactions that were received. Raises Blocked."""
+        changes, until_s = self._changes, time.monotonic() + VISIBLE_S
+        while changes.transactions:
+            snapshot = (await read_status(self._session)).snapshot
+            changes.transactions = [each for each in changes.transactions if not snapshot.sees(each)]
+            if changes.transactions:
+                if time.monotonic() > until_s:
+                    raise Blocked(f"the commit of the transaction {changes.transactions[0]} on a synchronous standby")
+                await asyncio.sleep(RETRY_S / 10)
+
+    # --- the catalog -------------------------------------------------------------------------------------------------
+
+    async def _check(self) -> None:
+        """Read the catalog, unless nothing was committed. Raises ConfigError."""
+        changes, began_s = self._changes, time.monotonic()
+        status = await read_status(self._session)
+        changes.transactions = [each for each in changes.transactions if not status.snapshot.sees(each)]
+        self._end = status.lsn
+        if status.snapshot != self._snapshot or changes.has_diverged:
+            self._snapshot, changes.has_diverged = status.snapshot, False
+            survey = await self._context.survey()
+            took_s = time.monotonic() - began_s
+            survey = await self._published(survey)
+            self._learn(survey)
+            if not self._context.reconciled(survey, changes.states, status.time_us):
+                self._migration = None
+            elif self._migration is None or self._migration.survey != survey:
+                self._migration = Migration(survey, await watermark(self._session), status.time_us)
+        else:
+            took_s = 0.0
+        self._check_s = time.monotonic() + min(max(CHECK_S, 50 * took_s * min(CHECK_S, 1.0)), 30 * CHECK_S)
+        if not self._has_reached(self._next_event() or self._end):
+            self._replication.send_status(asks=True)
+
+    async def _published(self, survey: Survey) -> Survey:
+        """Let the source's own publication follow the catalog, and return the catalog after that."""
+        if not survey.publication.exists:
+            raise ConfigError(f"the publication {survey.publication.name} was dropped.", hint=RESET)
+        if not survey.publication.is_ours:
+            return survey
+        problems, states = survey.problems, self._changes.states
+        kept = [states[name].oid for name, each in problems.items() if name in states and not each.breaks_writes]
+        try:
+            has_changed = await publish(self._session, survey.publication.name, survey.usable, kept)
+            self._block("publication", None)
+        except Blocked as reason:
+            self._block("publication", reason)
+            has_changed = True
+        if has_changed:
+            self._snapshot = None
+            survey = await self._context.survey()
+        # A table that is not published yet is not copied yet.
+        waiting = {name for name, table in survey.usable.items() if table.entry.member is None}
+        tables = {name: table for name, table in survey.tables.items() if name not in waiting}
+        return survey._replace(tables=tables, missing=survey.missing | waiting)
+
+    def _learn(self, survey: Survey) -> None:
+        """Note the newest definitions. Raises ConfigError."""
+        changes, known = self._changes, {} if self._survey is None else self._survey.problems
+        for name, table in survey.tables.items():
+            if name in changes.states and (column := renamed_exclusion(changes.states[name], table)):
+                raise ConfigError(
+                    f"a column of {name} in exclude_columns was renamed to {column}.", hint="Exclude the new name."
+                )
+        for name, problem in survey.problems.items():
+            if known.get(name) != problem:
+                log.error("%s cannot keep %s up to date: %s %s", self._name, name, problem.reason, problem.hint)
+        if survey.tables != changes.tables:
+            changes.tables = survey.tables
+            changes.unbind()
+        self._survey = survey
+
+    def _migrate(self, migration: Migration) -> None:
+        changes, self._migration = self._changes, None
+        if changes.has_diverged:  # the log is ahead of that catalog
+            self._check_s = 0.0
+            return
+        for name, (state, reason) in self._context.reconciled(
+            migration.survey, changes.states, migration.time_us
+        ).items():
+            old = changes.states.get(name)
+            changes.set_state(name, state)
+            if not state.oid:
+                log.warning("%s no longer reads %s: it is gone, or the settings do not name it.", self._name, name)
+            elif old is not None and state.generation != old.generation:
+                log.warning("%s replaces all rows of %s: %s.", self._name, name, reason)
+                writer = self._context.writer(migration.survey.tables[name], state)
+                changes.announce(writer, changes.committed, None, migration.time_us)
+            elif reason and self._context.follows_migrations:
+                log.warning("%s copies rows of %s again: %s.", self._name, name, reason)
+            elif reason:
+                log.warning("%s does not copy %s again, so its topic may differ: %s.", self._name, name, reason)
+        forgotten = sorted((state.generation, name) for name, state in changes.states.items() if not state.oid)
+        if oldest := {name for _, name in forgotten[:-FORGOTTEN_MAX]}:
+            changes.states = {name: state for name, state in changes.states.items() if name not in oldest}
+
+    async def _bind(self, relation: Relation) -> None:
+        """Look up what the changes of a relation need. Raises Blocked."""
+        changes, ancestors = self._changes, []
+        names, sent = changes.names_of(relation.number), {column.name for column in relation.columns}
+        if not names and any(table.entry.kind == "p" for table in changes.tables.values()):
+            await self._until_visible()
+            ancestors = await ancestors_of(self._session, relation.number)
+            names = [name for name, state in changes.states.items() if state.oid in ancestors]
+        await self._context.types.load((column.kind, column.modifier) for column in relation.columns)
+        tables = [changes.tables[name] for name in names if name in changes.tables]
+        if any(sent - {column.name for column in table.entry.columns} for table in tables):
+            await self._until_visible()
+            await self._check()
+        changes.bind(relation, ancestors)
+
+    # --- rows --------------------------------------------------------------------------------------------------------
+
+    def _to_copy(self) -> list[Table]:
+        usable = {} if self._survey is None else self._survey.usable
+        return [usable[name] for name, state in self._changes.states.items() if state.copies and name in usable]
+
+    def _can_copy(self) -> bool:
+        changes = self._changes
+        if changes.piece is not None or self._migration is not None or changes.has_diverged:
+            return False
+        return any(state.copies for state in changes.states.values()) and bool(self._to_copy())
+
+    async def _read_piece(self, asked: asyncio.Event) -> None:
+        """Read a piece of the first table that is not blocked."""
+        began_s, first = time.monotonic(), None
+        try:
+            await self._until_visible()
+            for table in self._to_copy():
+                try:
+                    self._changes.piece = await self._reader.piece(table, self._changes.states[str(table)], asked.set)
+                    self._block("copy", None)
+                    self._replication.send_status(asks=True)
+                    return
+                except Blocked as reason:
+                    first = first or reason
+                    if isinstance(reason, TableChanged):
+                        self._check_s, self._snapshot = 0.0, None
+        except Blocked as reason:
+            first = reason
+        finally:
+            asked.set()
+        self._block("copy", first)
+        self._copy_s = time.monotonic() + max(RETRY_S, 2 * (time.monotonic() - began_s))
+
+    async def _completed(self) -> AsyncIterator[Items]:
+        """Read the columns that changes lack. If those are large, yield the first records meanwhile."""
+        changes = self._changes
+        while waiting := [each for each in changes.made if isinstance(each, Incomplete) and each.records is None]:
+            count = next(index for index, each in enumerate(changes.made) if each is waiting[0])
+            if count and waiting[0].before is not None:
+                yield self._take(count, waiting[0].before)
+            async for item in self._patiently(partial(self._complete, waiting)):
+                yield item
+
+    async def _complete(self, waiting: list[Incomplete]) -> None:
+        """Complete the first change, and later ones that lack the same columns. Raises Blocked."""
+        changes, writer, missing = self._changes, waiting[0].writer, waiting[0].missing
+        alike = [each for each in waiting if each.writer is writer and each.missing == missing]
+        table = changes.tables.get(writer.name)
+        await self._until_visible()
+        try:
+            if table is None or table.entry.oid != writer.state.oid:
+                raise TableChanged
+            found = await self._reader.columns(table, writer.state.key, [it.change.new or {} for it in alike], missing)
+        except TableChanged:
+            found = [None] * len(alike)
+            self._copy_again(writer.name, waiting)
+        for entry, row in zip(alike, found, strict=False):
+            changes.complete(entry, row)
+
+    def _copy_again(self, name: str, waiting: list[Incomplete]) -> None:
+        """Let a copy bring the rows that could not be completed, also after a restart from an earlier position."""
+        self._changes.copy_again(name, "a migration has come between a change and the reading of its large values")
+        for entry in waiting:
+            if entry.before is not None and (state := entry.before.tables.get(name)) is not None and state.oid:
+                entry.before = entry.before._replace(tables={**entry.before.tables, name: state.copied_again()})
+
+
+def up_to(records: list[Item], position: Any) -> Items:
+    """Return records as one item with a position."""
+    if not records:
+        return Position(position)
+    last = records[-1]
+    (last.record if isinstance(last, Bad) else last).position = position
+    return records
