@@ -1,6 +1,9 @@
 """SQLite as a source and as a sink."""
 
+import hashlib
+import json
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,13 +22,13 @@ from tests.client.time_limit import limited
 @pytest.fixture
 def file(tmp_path: Path) -> str:
     file = str(tmp_path / "a b.db")
-    with sqlite3.connect(file) as database:
+    with closing(sqlite3.connect(file)) as database:
         database.execute("CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT, at INTEGER, more)")
     return file
 
 
 def run(file: str, statement: str, *values: Any) -> list[Any]:
-    with sqlite3.connect(file) as database:
+    with closing(sqlite3.connect(file)) as database, database:
         return database.execute(statement, values).fetchall()
 
 
@@ -115,3 +118,87 @@ async def test_a_row_that_the_table_refuses_is_a_dead_letter(file: str) -> None:
     assert (outcome.done, outcome.error) == (3, None)
     assert [str(bad) for bad in outcome.bad] == ["prices cannot have it: NOT NULL constraint failed: prices.price"]
     assert run(file, "SELECT id FROM prices") == [(0,), (2,)]
+
+
+class Reader:
+    """Reads the notes of the table ``t``. Its position passes through JSON, as a stored one does."""
+
+    def __init__(self, file: str, column: str = "", position: Any = None) -> None:
+        self.file, self.column, self.position = file, column, position
+
+    def after(self, script: str) -> list[str]:
+        with closing(sqlite3.connect(self.file)) as database:
+            database.executescript(script)
+        source: Any = configured(SqliteSource, {"file": self.file, "tables": "t", "column": self.column})
+        source.open()
+        notes, self.sizes = [], []
+        for item in source.read("t", self.position):
+            records = item if isinstance(item, list) else []
+            notes += [record.value["note"] for record in records]
+            self.sizes.append(len(records))
+            self.position = json.loads(json.dumps(records[-1].position if records else item.value))
+        return notes
+
+
+OUTBOX = "CREATE TABLE t (id INTEGER PRIMARY KEY, note); "
+
+
+def notes(*texts: str) -> str:
+    return "".join(f"INSERT INTO t (note) VALUES ('{text}'); " for text in texts)
+
+
+@pytest.mark.parametrize("column", ["", "id"])
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("DELETE FROM t; " + notes(*"wxyz"), "wxyz"),
+        ("DELETE FROM t; " + notes("x"), "x"),
+        ("DELETE FROM t WHERE id = 3; " + notes(*"xy"), "xy"),
+        ("DELETE FROM t WHERE id = 1; " + notes("x"), "x"),
+        ("DROP TABLE t; " + OUTBOX + notes(*"wxyz"), "wxyz"),
+        ("INSERT INTO t VALUES (-5, 'x')", "xabc"),
+    ],
+)
+def test_no_row_is_missed_if_numbers_do_not_grow(file: str, column: str, change: str, expected: str) -> None:
+    reader = Reader(file, column)
+    assert reader.after(OUTBOX + notes(*"abc")) == [*"abc"]
+    assert reader.after(change) == [*expected]
+    assert reader.after("") == []
+    assert reader.after(notes("last")) == ["last"]
+
+
+def test_vacuum_hides_no_rows_and_repeating_some_is_logged(file: str, caplog: pytest.LogCaptureFixture) -> None:
+    reader = Reader(file)
+    reader.after("CREATE TABLE t (note, rowid); " + notes(*"abcd"))
+    assert reader.after("ALTER TABLE t ADD more") == []
+    assert reader.after("DELETE FROM t WHERE note IN ('b', 'c'); VACUUM; " + notes(*"xyz")) == [*"dxyz"]
+    assert "are read again" in caplog.text
+
+
+def test_deleting_the_last_rows_repeats_nothing_with_autoincrement(file: str) -> None:
+    reader = Reader(file)
+    reader.after(OUTBOX.replace("KEY", "KEY AUTOINCREMENT") + f"BEGIN; {notes(*map(str, range(300)))} COMMIT")
+    assert len(reader.position["anchors"]) < 40
+    assert reader.after("DELETE FROM t WHERE id > 100; " + notes("x")) == ["x"]
+
+
+def test_equal_rows_and_a_change_that_is_undone_are_read(file: str, caplog: pytest.LogCaptureFixture) -> None:
+    reader = Reader(file, "at")
+    assert reader.after("CREATE TABLE t (note, at DEFAULT 1); " + notes("a", "a")) == ["a", "a"]
+    assert reader.after(notes("a", "b")) == ["a", "b"]
+    assert reader.after("UPDATE t SET note = 'c' WHERE note = 'b'") == ["c"]
+    assert reader.after("UPDATE t SET note = 'b' WHERE note = 'c'; INSERT INTO t VALUES ('never', NULL)") == ["b"]
+    assert "is NULL are not read" in caplog.text
+
+
+def test_released_positions_go_on(file: str) -> None:
+    assert Reader(file, position=2).after(OUTBOX + notes(*"abc")) == ["c"]
+    digest = hashlib.blake2b(b'{"id":2,"note":"b"}', digest_size=8).hexdigest()
+    assert Reader(file, "id", {"value": 2, "seen": [digest]}).after("") == ["c"]
+
+
+@pytest.mark.parametrize("column", ["", "id"])
+def test_wide_rows_are_read_in_small_pieces(file: str, column: str) -> None:
+    reader = Reader(file, column)
+    reader.after(OUTBOX + "INSERT INTO t (note) VALUES (zeroblob(600000)); " * 5)
+    assert reader.sizes == [2, 2, 1]

@@ -9,10 +9,11 @@ from contextlib import closing
 import pytest
 
 from ottla.connect import Record
-from ottla.connect.connectors.sqlite import SqliteSink
+from ottla.connect.connectors.sqlite import SqliteSink, SqliteSource
 from ottla.connect.model import Bad, Batch, DestinationError
 from ottla.connect.settings import configured
 from ottla.connect.tasks.calls import call
+from ottla.connect.tasks.encoding import encoded
 from tests.client.time_limit import limited
 
 PEOPLE = {"id": "integer", "name": "text"}
@@ -284,6 +285,20 @@ async def test_rounding_is_logged_for_records_without_types_and_refused_for_othe
     assert "rounds or cuts" in caplog.text
     with pytest.raises(DestinationError, match="rounds or cuts"):
         await copy.write(record(1, value, {"id": "integer", "v": "numeric"}))
+
+
+@limited
+async def test_a_table_of_sqlite_is_copied_with_its_blobs_and_generated_columns(copy, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "source.db")) as database:
+        database.executescript(
+            "CREATE TABLE things (id BLOB PRIMARY KEY, r REAL, t TEXT, b BLOB, twice INT AS (length(id) * 2));"
+            "INSERT INTO things VALUES (x'00ff', 9e999, 'AP8=', x'01'), (x'', 0.1, '007', NULL)"
+        )
+    source = configured(SqliteSource, {"file": str(tmp_path / "source.db"), "tables": "things"})
+    source.open()
+    (records,) = source.read("things", None)
+    await copy.write(*(Record("t", encoded(r.value), encoded(r.key), r.headers) for r in records), create=True)
+    assert await copy.rows() == [(b"", 0.1, "007", None, 0), (b"\0\xff", float("inf"), "AP8=", b"\1", 4)]
 
 
 # Constraints between rows

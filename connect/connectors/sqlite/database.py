@@ -5,8 +5,6 @@ from pathlib import Path
 
 from ottla.client import ConfigError
 
-from ..tables.destination import quoted
-
 WAIT_S = 30.0
 """How long a statement waits while another program writes."""
 
@@ -35,9 +33,7 @@ def open_database(file: str, *, writes: bool) -> sqlite3.Connection:
 
 def columns_of(database: sqlite3.Connection, table: str) -> dict[str, int]:
     """Return each column of a table with its place in the primary key, from 1, or 0. Raises ConfigError."""
-    found = {
-        name: place for _, name, _, _, _, place in database.execute(f"PRAGMA table_info({quoted(table)})").fetchall()
-    }
+    found = dict(database.execute("SELECT name, pk FROM pragma_table_xinfo(?) WHERE hidden <> 1", (table,)).fetchall())
     if not found:
         tables = [
             name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type IN ('table', 'view')")

@@ -1,8 +1,8 @@
 """The source for SQLite: rows of tables, and those that come later."""
 
-import hashlib
-import math
+import logging
 import sqlite3
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -12,23 +12,26 @@ import msgspec
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import Record
+from ...model import Headers, Position, Record
+from ...table_headers import BLOBS, KEY, TABLE, TableHeader
 from ..rows import key_of
 from ..tables.destination import quoted
 from .database import columns_of, open_database, primary_key
+from .new_rows import NewRows, Row, rowid_name
 
-ROWS_AT_ONCE = 1_000
-SAME_MAX = 10_000
-"""At most so many rows may have the same value in a column that grows."""
+log = logging.getLogger("ottla.connect")
 
-Row = dict[str, Any]
+COUNTING_SHARE = 0.05
+"""Counting the rows of a table takes at most this share of the time, unless it takes less than ``CHEAP_S``."""
+CHEAP_S = 0.1
+WARN_S = 60.0
 
 
 class SqliteSource(Source):
     """The rows of tables as JSON objects, each with its primary key as the record's key, and later rows.
 
     New rows are found by the number that SQLite gives each row. If rows change, name a column that grows with each
-    change. Deleted rows are not noticed.
+    change. Deleted rows are not noticed. If numbers are used again, rows may come twice.
     """
 
     file: str
@@ -42,91 +45,67 @@ class SqliteSource(Source):
 
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
+        self._count_at_s: dict[str, float] = {}
+        self._warned_s: dict[str, float] = {}
         with closing(open_database(self.file, writes=False)) as database:
             for table in self.tables:
-                columns = columns_of(database, table)
-                if self.column and self.column not in columns:
-                    raise ConfigError(f"{table} has no column {self.column}.", hint=f"It has {', '.join(columns)}.")
-                if not self.column and not _has_numbers(database, table):
-                    raise ConfigError(f"the rows of {table} have no numbers.", hint="Set column to one that grows.")
+                self._place(database, table)
 
     def units(self) -> list[str]:  # type: ignore[override]
         """See Source.units."""
         return self.tables
 
-    def read(self, unit: str, position: Any) -> Iterator[list[Record]]:  # type: ignore[override]
-        """See Source.read."""
+    def read(self, unit: str, position: Any) -> Iterator[list[Record] | Position]:  # type: ignore[override]
+        """See Source.read. No transaction is open while it yields, since that could block the application."""
+        topic, counts = self.topic.replace("{table}", unit), time.monotonic() >= self._count_at_s.get(unit, 0.0)
         with closing(open_database(self.file, writes=False)) as database:
             database.text_factory = _text
-            keys = primary_key(columns_of(database, unit))
-            pieces = (
-                _by_column(database, unit, self.column, position) if self.column else _new(database, unit, position)
-            )
-            for rows, after in pieces:
-                topic = self.topic.replace("{table}", unit)
-                records = [Record(topic, row, _key(row, keys)) for row in rows]
-                records[-1].position = after
+            while True:
+                began_s = time.monotonic()
+                database.execute("BEGIN")
+                with database:
+                    keys = primary_key(columns_of(database, unit))
+                    headers = self._headers(database, unit, keys)
+                    new = NewRows(database, unit, self._place(database, unit), self._warn)
+                    rows, after = (new.by_column if self.column else new.by_rowid)(position, counts=counts)
+                if counts and (took_s := time.monotonic() - began_s) > CHEAP_S:
+                    self._count_at_s[unit] = began_s + took_s / COUNTING_SHARE
+                if not rows:
+                    if after != position:
+                        yield Position(after)
+                    return
+                records = [Record(topic, row, _key(row, keys), headers + _blobs(row)) for row in rows]
+                records[-1].position = position = after
+                counts = False
                 yield records
 
+    def _place(self, database: sqlite3.Connection, table: str) -> str:
+        """Return the expression that orders the rows of a table. Raises ConfigError."""
+        columns = columns_of(database, table)
+        if self.column and self.column not in columns:
+            raise ConfigError(f"{table} has no column {self.column}.", hint=f"It has {', '.join(columns)}.")
+        place = quoted(self.column) if self.column else rowid_name(database, table)
+        if place is None:
+            raise ConfigError(f"the rows of {table} have no numbers.", hint="Set column to one that grows.")
+        return place
 
-def _new(database: sqlite3.Connection, table: str, position: int | None) -> Iterator[tuple[list[Row], int]]:
-    """Yield rows by their numbers, which SQLite gives them."""
-    while True:
-        cursor = database.execute(
-            f"SELECT rowid, * FROM {quoted(table)} WHERE rowid > ? ORDER BY rowid LIMIT ?",
-            (-(1 << 63) if position is None else position, ROWS_AT_ONCE),
-        )
-        names = [about[0] for about in cursor.description[1:]]
-        found = cursor.fetchall()
-        if not found:
-            return
-        position = found[-1][0]
-        yield [_row(names, values[1:]) for values in found], position
+    def _headers(self, database: sqlite3.Connection, table: str, keys: list[str]) -> Headers:
+        select = "SELECT name, iif(upper(type) = 'ANY', '', type) FROM pragma_table_xinfo(?) WHERE hidden <> 1"
+        types = dict(database.execute(select, (table,)).fetchall())
+        about = msgspec.json.encode(TableHeader(self.connector_name, "main", table, columns=types, dialect="sqlite"))
+        return ((KEY, msgspec.json.encode(keys)), (TABLE, about)) if keys else ((TABLE, about),)
 
-
-def _by_column(database: sqlite3.Connection, table: str, column: str, position: Any) -> Iterator[tuple[list[Row], Any]]:
-    """Yield rows in the order of a column. Several may share a value, so the position has their digests, too."""
-    value, seen = (position["value"], set(position["seen"])) if position else (None, set[str]())
-    place = quoted(column)
-    while True:
-        since = f"{place} IS NOT NULL AND ? IS NULL" if value is None else f"{place} >= ?"
-        cursor = database.execute(
-            f"SELECT * FROM {quoted(table)} WHERE {since} ORDER BY {place} LIMIT ?", (value, ROWS_AT_ONCE + len(seen))
-        )
-        names = [about[0] for about in cursor.description]
-        news: list[Row] = []
-        for values in cursor.fetchall():
-            row = _row(names, values)
-            if row[column] != value:
-                value, seen = row[column], set()
-            digest = hashlib.blake2b(msgspec.json.encode(row), digest_size=8).hexdigest()
-            if digest not in seen:
-                seen.add(digest)
-                news.append(row)
-        if not news:
-            return
-        if len(seen) > SAME_MAX:
-            raise ConfigError(
-                f"over {SAME_MAX} rows of {table} have {column} = {value!r:.100}.", hint="Use a finer one."
-            )
-        yield news, {"value": value, "seen": sorted(seen)}
+    def _warn(self, text: str) -> None:
+        now_s = time.monotonic()
+        self._warned_s = {each: at_s for each, at_s in self._warned_s.items() if now_s < at_s + WARN_S}
+        if text not in self._warned_s:
+            self._warned_s[text] = now_s
+            log.warning("%s: %s", self.connector_name or self.file, text)
 
 
-def _has_numbers(database: sqlite3.Connection, table: str) -> bool:
-    """Whether SQLite numbers the rows. Views and tables WITHOUT ROWID have no such numbers."""
-    try:
-        found = database.execute(f"SELECT typeof(rowid) FROM {quoted(table)} LIMIT 1").fetchone()
-    except sqlite3.OperationalError:
-        return False
-    kind = database.execute("SELECT type FROM sqlite_master WHERE name = ?", (table,)).fetchone()
-    return bool(found != ("null",) and kind != ("view",))
-
-
-def _row(names: list[str], values: tuple[Any, ...]) -> Row:
-    return {
-        name: str(value) if isinstance(value, float) and not math.isfinite(value) else value
-        for name, value in zip(names, values, strict=True)
-    }
+def _blobs(row: Row) -> Headers:
+    names = [name for name, value in row.items() if isinstance(value, bytes)]
+    return ((BLOBS, msgspec.json.encode(names)),) if names else ()
 
 
 def _key(row: Row, keys: list[str]) -> str | None:

@@ -85,6 +85,8 @@ class Decoder:
         return cells
 
     def _identity(self, key: Row) -> str:
+        if self._shape.dialect == "sqlite":  # where 1 and "1" are different keys
+            return msgspec.json.encode(list(key.values())).decode()
         return msgspec.json.encode([text_of(value) for value in key.values()]).decode()
 
     def _layout(self, row: Row) -> tuple[tuple[str, ...], dict[str, str]]:
