@@ -281,7 +281,8 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
     ) -> AsyncIterator[list[RecordColumns[K, V]]]:
         """Iterate over lists of 1 to ``max_records`` records, as ``batches`` does, but as columns of each partition.
 
-        Without codecs, a list also ends once its keys and values have ``max_bytes``. Its last fetch may exceed that.
+        Without codecs, a list also ends once its keys and values have ``max_bytes``. It may exceed that by up to
+        ``prefetch_bytes``.
         """
         check_batches(max_records, max_wait)
         return self._alone.looped(lambda loop: self._column_batches(loop, max_records, max_wait, max_bytes))

@@ -210,13 +210,18 @@ class _Cluster:
     letters: dict[tuple[Place, int | None], str] = field(default_factory=dict)  # the reasons, by place and offset
 
 
+class _Killed(ConfigError):
+    """Ends a sink directly after a write, before anything else is stored."""
+
+
 class _MemoryInputs:
     """See SinkInputs and TrackedInputs. After ``is_cut`` is set, nothing is stored any more."""
 
-    def __init__(self, records: Sequence[Record], cluster: _Cluster, size: int) -> None:
+    def __init__(self, records: Sequence[Record], cluster: _Cluster, size: int, writes: int | None = None) -> None:
         self._records = list(records)
         self._cluster = cluster
         self._size = size
+        self._writes = writes  # after which the sink is killed
         self.is_cut = False
 
     async def begin(self, sink: Sink) -> None:
@@ -236,7 +241,11 @@ class _MemoryInputs:
         return bool(self._records)
 
     def wrote(self, ends: Mapping[Place, int]) -> None:
-        pass  # records that come again after the destination's offset do no harm here
+        if self._writes is not None:
+            self._writes -= 1
+            if not self._writes:
+                self.is_cut = True
+                raise _Killed("killed after a write")
 
     async def suspect(self, records: Sequence[Record]) -> None:
         if not self.is_cut:
@@ -300,6 +309,14 @@ async def check_sink(
         is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), moment)
         found = await finish(cluster, f"killed at moment {moment}")
         assert found == expected, f"killed at moment {moment}: {found!r:.500} instead of {expected!r:.500}"
+        if is_done:
+            break
+    for writes in range(1, INTERRUPTIONS_MAX, every):
+        cluster, is_done = _Cluster(), False
+        with suppress(_Killed):
+            is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch, writes), None)
+        found = await finish(cluster, f"killed after write {writes}")
+        assert found == expected, f"killed after write {writes}: {found!r:.500} instead of {expected!r:.500}"
         if is_done:
             break
     if fault is not None:

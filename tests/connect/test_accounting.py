@@ -237,6 +237,15 @@ async def test_a_sink_does_not_wait_for_a_topic_that_cannot_exist(servers, name)
         await run([of(name, Appending(), ["a b"])], ",".join(servers))
 
 
+@limited
+async def test_a_consumer_ends_a_list_of_columns_by_its_bytes(client, name):
+    await send(client, name, *[bytes(100_000)] * 10)
+    async with client.consumer(name, group=name, start="earliest") as consumer:
+        async for found in consumer.column_batches(1_000, 3_600, max_bytes=250_000):
+            assert len(found[0].offsets) >= 3
+            break
+
+
 # --- dead letters ----------------------------------------------------------------------------------------------------
 
 

@@ -65,7 +65,8 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
     ledger = MemoryLedger()
     source = configured(HttpSource, settings)
     assert isinstance(source, HttpSource)
-    task = asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())
+    reading = SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0)
+    task = asyncio.create_task(reading.run())
     async with ClientSession(headers={"Authorization": "Bearer t0ken", "X-Kind": "a"}) as client:
 
         async def post(body: str, **more: Any) -> int:
@@ -85,6 +86,12 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
         assert dict(ledger.records[0].headers)["x-kind"] == b"a"
         assert await asyncio.gather(*(post(f'{{"order": {{"id": "{n}"}}}}') for n in range(50))) == [204] * 50
         assert sorted(int(key or b"") for _, key, _ in ledger.seen[1:]) == list(range(50))
+        with monkeypatch.context() as full:
+            full.setattr("ottla.connect.connectors.http.requests.BUFFER_BYTES", 1)
+            assert await post('{"order": {"id": 8}}') == 204, "stored records take no room"
+            full.setattr("ottla.connect.connectors.http.requests.BUFFER_BYTES", 0)
+            assert await post('{"order": {"id": 8}}') == 503
+        assert reading.is_idle
         assert await post('{"order": {"id": 8}}', headers={"Authorization": "Bearer no"}) == 401
         assert await post('{"order": {}}') == 400
         assert await post("no json") == 400

@@ -39,7 +39,8 @@ async def until(ledger: MemoryLedger, task: "asyncio.Task[None]", count: int) ->
 
 @pytest.mark.real_system
 @limited
-async def test_the_broker_keeps_messages_until_they_are_stored() -> None:
+async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.mqtt.source.BUFFER_BYTES", 1)  # each message waits for room
     with mosquitto() as url:
         import paho.mqtt.client as paho
         from paho.mqtt.enums import CallbackAPIVersion

@@ -12,6 +12,7 @@ from ottla.client import ConfigError
 from ottla.connect import Bad, Batch, CaughtUp, DestinationError, Position, Record, Sink, Source, Waiting, testing
 from ottla.connect.configuration import check_connector, read_file
 from ottla.connect.connectors.search.sink import _check
+from ottla.connect.connectors.singer.writing import run_target
 from ottla.connect.model import Records
 from ottla.connect.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
 from ottla.connect.tasks import calls, progress, source_task
@@ -357,6 +358,12 @@ async def test_a_plain_generator_runs_ahead_by_few_bytes_and_may_block():
             release.set()
             await anext(items)
     assert made == [0]
+
+
+@limited
+async def test_a_target_that_hangs_is_ended():
+    with pytest.raises(TimeoutError, match="has not written a batch"):
+        await run_target(["sh", "-c", "exec sleep 60"], {}, ["{}"], timeout_s=0.01)
 
 
 # --- the checks find connectors that break a rule --------------------------------------------------------------------

@@ -55,13 +55,14 @@ class ConnectorList(msgspec.Struct):
 
 
 class ConnectorTask(msgspec.Struct, kw_only=True):
-    """A task of a connector. ``trace`` has the whole error."""
+    """A task of a connector. ``trace`` has the whole error, and ``waiting`` what the task waits for."""
 
     task: int
     state: str
     worker: str
     error: str
     trace: str | None
+    waiting: str = ""
 
 
 class ConnectorState(msgspec.Struct, kw_only=True):

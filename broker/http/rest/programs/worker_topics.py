@@ -77,7 +77,12 @@ async def state_of(door: RestDoor, group: str, name: str) -> ConnectorState:
         config={key: _shown(key, value) for key, value in each.properties.items()},
         tasks=[
             ConnectorTask(
-                task=number, state=str(task.state), worker=task.worker_id, error=_error(task), trace=task.trace
+                task=number,
+                state=str(task.state),
+                worker=task.worker_id,
+                error=_error(task),
+                trace=task.trace,
+                waiting=task.waiting,
             )
             for number, task in each.tasks.items()
         ],
