@@ -449,6 +449,16 @@ async def test_the_copy_follows_a_new_primary_key_and_a_renamed_one(copy):
 
 
 @limited
+async def test_records_from_before_and_after_renaming_the_key_may_alternate(copy):
+    await copy.write(person(1, "a"), record(1, None, PEOPLE), create=True)
+    columns = {"number": "integer", "name": "text"}
+    for n in (2, 4):
+        renamed = record(n, {"number": n, "name": "new"}, columns, ["number"], partition=2)
+        await copy.write(*[person(3, "old", partition=1)] * (n == 4), renamed, add_columns=True)
+    assert await copy.rows("number, name") == [(2, "new"), (3, "old"), (4, "new")]
+
+
+@limited
 async def test_records_without_types_create_columns_that_lose_nothing(copy):
     settings = {"table": "{topic}", "create": True, "add_columns": True}
     with pytest.raises(DestinationError, match="Set key_columns"):

@@ -36,6 +36,7 @@ MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
 NUMERIC = ("INTEGER", "REAL", "NUMERIC")
 """These affinities turn a text that looks like a number into one."""
 LOOKS_NUMERIC = re.compile(r"\s*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\s*")
+BITS = ("bit", "bit varying")
 INFINITE = ("inf", "-inf")
 HINTS = {
     "SQLITE_BUSY": "Another program holds a lock on the file. End its transaction.",
@@ -151,7 +152,7 @@ class SqliteTables:
             return None
         if dialect == "sqlite":
             return None if wanted in NUMERIC and (present != "REAL" or wanted == "REAL") else "BLOB"
-        if wanted == "TEXT" and (column.is_identity or (kind and kind.name in (*NUMBERS, *TEXTS, *JSONS, "bit"))):
+        if wanted == "TEXT" and (column.is_identity or (kind and kind.name in (*NUMBERS, *TEXTS, *JSONS, *BITS))):
             return "TEXT"
         is_narrow = wanted != "INTEGER" if column.is_identity else (present, declared) == ("REAL", "bigint")
         return "INT" if is_narrow else None
@@ -176,8 +177,10 @@ class SqliteTables:
             data = bytes(value)
             if data == b"null":
                 return "null" if name in shape.nulls else None
-            if is_json or data[0] in b"{[":
-                return data.decode() if is_json else msgspec.json.format(data, indent=-1).decode()
+            if is_json:
+                return _text(data.decode(), kind)
+            if data[0] in b"{[":
+                return msgspec.json.format(data, indent=-1).decode()
             if data[0] in b"tf":
                 return int(data == b"true")
             if data[0] != ord('"'):
@@ -189,9 +192,7 @@ class SqliteTables:
                 return bytes.fromhex(text.removeprefix("\\x"))
             if is_sqlite and text in INFINITE and affinity(declared) == "REAL":
                 return float(text)
-            if keeps_text and kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not _is_integer(text, kind):
-                raise RoundedError(text)
-            return text
+            return _text(text, kind) if keeps_text else text
 
         return convert
 
@@ -317,6 +318,13 @@ def _is_integer(text: str, kind: str) -> bool:
     """Whether a column of this affinity stores the text as an integer, and returns the same digits."""
     is_canonical = len(text) <= 20 and re.fullmatch(r"0|-?[1-9][0-9]*", text) is not None
     return is_canonical and kind != "REAL" and -(1 << 63) <= int(text) < 1 << 63
+
+
+def _text(text: str, kind: str) -> str:
+    """Return a text for a column of this affinity. Raises RoundedError if that would make another text of it."""
+    if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not _is_integer(text, kind):
+        raise RoundedError(text)
+    return text
 
 
 def _number(text: str, kind: str, keeps_text: bool, is_float: bool) -> Cell:

@@ -21,8 +21,8 @@ class Schema:
         assert table is not None
         self.table = table
 
-    async def follow(self, run: Run, facts: Facts, *, follows_key: bool) -> None:
-        """Prepare the table for the records of a run. Raises TableError."""
+    async def follow(self, run: Run, facts: Facts, *, follows_key: bool, is_new: bool) -> None:
+        """Prepare the table for the records of a run. ``is_new`` says that a generation begins. Raises TableError."""
         shape, topic = run.shape, run.records.topic
         before = facts.key(topic)
         is_rekeyed = (
@@ -32,7 +32,8 @@ class Schema:
             and {column.name for name in before if (column := self.table.column(name))} == set(self.table.primary_key)
             and bool(before)
         )
-        if is_rekeyed and not (self._may_alter and await self._database.is_empty(self.table)):
+        may_rekey = is_rekeyed and self._may_alter and (is_new or not self._renamed(run, before))
+        if is_rekeyed and not (may_rekey and await self._database.is_empty(self.table)):
             await self._rename_key(run, before)
             is_rekeyed = False
         if self._may_alter:
@@ -44,14 +45,16 @@ class Schema:
         if shape.key:
             facts.put_key(topic, shape.key)
 
+    def _renamed(self, run: Run, before: Sequence[str]) -> list[tuple[str, str]]:
+        """Return the old and new names of key columns, if renaming them is all that the key needs."""
+        renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
+        is_renamed = all(old not in run.shape.types and self.table.column(new) is None for old, new in renamed)
+        return renamed if is_renamed and len(before) == len(run.shape.key) else []
+
     async def _rename_key(self, run: Run, before: Sequence[str]) -> None:
         """Follow a key column that was renamed. Any other new key needs an empty table."""
-        names = run.shape.key
-        renamed = [(old, new) for old, new in zip(before, names, strict=False) if old != new]
-        is_renamed = len(before) == len(names) and all(
-            old not in run.shape.types and self.table.column(new) is None for old, new in renamed
-        )
-        if not self._may_alter or not is_renamed:
+        names, renamed = run.shape.key, self._renamed(run, before)
+        if not self._may_alter or not renamed:
             raise TableError(
                 f"the key of {run.records.topic} has changed from {', '.join(before)} to {', '.join(names)}.",
                 hint=f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}"),

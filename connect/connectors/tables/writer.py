@@ -229,6 +229,7 @@ class _TableWrite:
     def __init__(self, writer: Writer, name: Name, is_exclusive: bool, is_transformed: bool) -> None:
         self._writer, self._database, self._sink = writer, writer.database, writer.sink
         self._is_exclusive, self._is_transformed = is_exclusive, is_transformed
+        self._is_new = False  # whether a generation begins
         self.name = name
         self.lines: list[str] = []
         self.skipped: Counter[str] = Counter()
@@ -302,9 +303,8 @@ class _TableWrite:
         for topic in {run.records.topic for run in runs}:
             facts.put(Fact.TABLE_ID, (topic, *self._writer.positions.owner), table.id)
             facts.put(Fact.OFFSETS_ID, (topic, *self._writer.positions.owner), self._writer.offsets_id)
-        origins = len(facts.all(Fact.GENERATION))
         for run in advance_generations(facts, runs):
-            await self._truncate(run, earlier, origins)
+            await self._truncate(run, earlier)
         kept: list[Run] = []
         for run in runs:
             if run.shape.is_truncate and run.shape.table is None:
@@ -316,10 +316,11 @@ class _TableWrite:
                 kept.append(rest)
         return kept
 
-    async def _truncate(self, run: Run, earlier: set[str], origins: int) -> None:
-        """Delete all rows. ``earlier`` are the topics of previous batches, and ``origins`` counts their origins."""
+    async def _truncate(self, run: Run, earlier: set[str]) -> None:
+        """Delete all rows. ``earlier`` are the topics of previous batches."""
         topic, table = run.records.topic, self._schema.table
         self._exclusively()
+        self._is_new = True
         if self._sink.truncate == "skip":
             self._writer.warn(f"the source of {topic} was truncated, and {self.name} keeps its rows", run.records[:2])
             return
@@ -329,7 +330,7 @@ class _TableWrite:
         if topics and topic not in topics:  # all rows are those of other topics
             return
         known = self._facts.all(Fact.GENERATION)
-        if len(topics) > 1 or (origins and len(known) > 1):
+        if len(topics) > 1 or len(known) > 1:
             others = sorted(topics) if len(topics) > 1 else sorted("/".join(origin) for origin in known)
             raise TableError(
                 f"the source of {topic} was truncated, but {self.name} has rows of {' and '.join(others)}.",
@@ -351,7 +352,7 @@ class _TableWrite:
         for run in runs:
             if followed != (run.shape.table, run.records.topic):
                 followed = run.shape.table, run.records.topic
-                await self._schema.follow(run, self._facts, follows_key=not self._sink.key_columns)
+                await self._schema.follow(run, self._facts, follows_key=not self._sink.key_columns, is_new=self._is_new)
         runs = [run for run in runs if not run.shape.is_truncate]
         keyings = {topic: self._keying(topic, runs) for topic in {run.records.topic for run in runs}}
         if runs and await self._copy(runs, keyings):
