@@ -203,7 +203,7 @@ class _Types:
 
 
 REFINED = {
-    *(("text", "decimal"), ("text", "money"), ("decimal", "money")),
+    *(("text", "decimal"), ("text", "money"), ("decimal", "money"), ("float", "money")),
     *(("boolean", "bit"), ("boolean", "varbit"), ("bit", "varbit")),
 }
 """Encodings in a schema that stand for several types, each with a type of the destination that says which it is."""

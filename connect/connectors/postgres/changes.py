@@ -148,6 +148,7 @@ class Changes:
         self._changes_done, self._records_done = start.changes, records_done
         self._count = 0  # of the changes of this transaction so far
         self._begun: Begun | None = None
+        self._lsn = 0  # of the present change
         self._relations: dict[int, Relation] = {}
         self._bindings: dict[int, list[Binding]] = {}
         self._fast: dict[bytes, Binding] = {}
@@ -170,8 +171,11 @@ class Changes:
         """The position after all that was made."""
         return Checkpoint(self.committed, self._count, self.states)
 
-    def receive(self, messages: deque[bytes], pause_at: int | None) -> Relation | None:
-        """Take messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``."""
+    def receive(self, messages: deque[bytes], starts: Sequence[bytes], pause_at: int | None) -> Relation | None:
+        """Take messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``.
+
+        ``starts`` ends with the positions of the messages.
+        """
         fast, found = self._fast, None
         while messages:
             data = messages.popleft()
@@ -199,6 +203,7 @@ class Changes:
                 break
             elif message is not None:
                 self._end_run()
+                self._lsn = int.from_bytes(starts[-len(messages) - 1], "big")
                 self._change(message)
         self._end_run()
         return found
@@ -336,7 +341,7 @@ class Changes:
             generation = self.states[name].generation
             binding = self._binding(name, self._relations[oid])
             if binding is not None and self.states[name].generation == generation:
-                self.announce(binding.writer, begun.lsn, begun.transaction, begun.time_us)
+                self.announce(binding.writer, self._lsn, begun.transaction, begun.time_us)
 
     def _row(self, binding: Binding, message: Change, before: Checkpoint | None) -> None:
         assert self._begun is not None
@@ -345,7 +350,7 @@ class Changes:
         if old is not None and not message.is_whole:
             old = {name: old[name] for name in writer.state.key}
         operation: Literal["c", "u", "d"] = "d" if new is None else "u" if message.is_update else "c"
-        change = RowChange(operation, old, new, begun.lsn, begun.transaction, begun.time_us)
+        change = RowChange(operation, old, new, self._lsn, begun.transaction, begun.time_us)
         keys = [writer.rows.key(row) for row in (old, new) if row is not None]
         self._note(writer.name, [key.encode() for key in keys])
         missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)

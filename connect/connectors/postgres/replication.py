@@ -36,6 +36,7 @@ class Received(NamedTuple):
     messages: list[bytes]
     reached: int = 0  # all that was committed before this position has been sent; 0 without a keepalive
     wants_reply: bool = False
+    starts: tuple[bytes, ...] = ()  # the position of each message in the log, in big-endian order
 
 
 class Replication:
@@ -136,6 +137,7 @@ class Replication:
 
 def _arrived(connection: Any, count: int) -> Received:
     messages: list[bytes] = []
+    starts: list[bytes] = []
     has_read, total = False, 0
     while len(messages) < count and total < BYTES_MAX:
         size, data = connection.get_copy_data(1)
@@ -143,8 +145,9 @@ def _arrived(connection: Any, count: int) -> Received:
             raw = bytes(data)
             if raw[:1] != b"w":
                 _, reached, _, wants_reply = _KEEPALIVE.unpack_from(raw)
-                return Received(messages, reached, bool(wants_reply))
+                return Received(messages, reached, bool(wants_reply), tuple(starts))
             messages.append(raw[DATA_AT:])
+            starts.append(raw[1:9])
             has_read, total = False, total + size
         elif size < 0:
             raise _error_of(connection.get_result())
@@ -153,7 +156,7 @@ def _arrived(connection: Any, count: int) -> Received:
         else:
             connection.consume_input()  # does not wait
             has_read = True
-    return Received(messages)
+    return Received(messages, starts=tuple(starts))
 
 
 def _error_of(result: Any) -> Exception:

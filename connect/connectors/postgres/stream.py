@@ -152,7 +152,7 @@ class Stream:
                 received = await self._replication.receive(RECORDS, max(0.0, due_s - time.monotonic()))
                 messages = deque(received.messages)
                 while messages:
-                    if (relation := changes.receive(messages, self._next_event())) is not None:
+                    if (relation := changes.receive(messages, received.starts, self._next_event())) is not None:
                         async for item in self._patiently(partial(self._bind, relation)):
                             yield item
                         continue
