@@ -21,6 +21,7 @@ from .tiers import tiers_of
 for _variable in (
     "REQUIRE_ALL",
     "KAFKA_JARS",
+    "DEBEZIUM_JARS",
     "OPENSEARCH",
 ):  # nodes and commands refuse unknown variables that begin with OTTLA_
     if f"OTTLA_{_variable}" in os.environ:
