@@ -10,6 +10,7 @@ from ..model import Bad, Position, Record, Records
 
 RECORD_BYTES = 200
 """The memory of a record without its key and value."""
+TEXTS = (bytes, str)
 _JSON = msgspec.json.Encoder(decimal_format="number", uuid_format="canonical")
 
 
@@ -28,9 +29,9 @@ def size_of(item: Any) -> int:
     """Return about how much memory an item of a source takes, in bytes."""
     if isinstance(item, Record):
         value, key = item.value, item.key
-        size = RECORD_BYTES + (len(value) if isinstance(value, bytes | str) else _encoded_size(value))
+        size = RECORD_BYTES + (len(value) if isinstance(value, TEXTS) else _encoded_size(value))
         if key is not None:
-            size += len(key) if isinstance(key, bytes | str) else _encoded_size(key)
+            size += len(key) if isinstance(key, TEXTS) else _encoded_size(key)
         for _, text in item.headers:
             size += len(text or b"")
         return size

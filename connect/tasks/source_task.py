@@ -24,6 +24,8 @@ AGAIN_S = 1.0
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Sources are not resumed while so many items, or bytes, wait."""
 THREADS = 8
+SINGLE = (Record, Records, Bad, Position)
+"""The items that are no lists."""
 SILENT = "the source to yield a record or CaughtUp"
 
 Bury = Callable[[SourceOutputs, Bad], None]
@@ -165,7 +167,7 @@ class SourceTask:
 
     def _add(self, key: bytes, unit: Any, item: Any) -> bool:
         """Queue an item for the next transaction. Returns whether it has records."""
-        has_records = isinstance(item, Record | Bad) or (not isinstance(item, Position) and len(item) > 0)
+        has_records = isinstance(item, (Record, Bad)) or (not isinstance(item, Position) and len(item) > 0)
         if has_records:
             self._quiet.discard(key)
         self._waiting.append((unit, item))
@@ -248,7 +250,7 @@ class SourceTask:
         self._waiting_bytes = 0
         for _ in range(len(self._waiting)):
             unit, item = self._waiting.popleft()
-            for entry in (item,) if isinstance(item, Item | Position) else item:
+            for entry in (item,) if isinstance(item, SINGLE) else item:
                 if isinstance(entry, Records):
                     await self._write_many(outputs, unit, entry, reached)
                 elif not isinstance(entry, Position):
@@ -300,6 +302,8 @@ class SourceTask:
 
 
 def _position_after(item: Any, position: Any) -> Any:
+    if type(item) is Record:  # the fast path
+        return position if item.position is None else item.position
     if isinstance(item, Position):
         return item.value
     for entry in (item,) if isinstance(item, Item) else reversed(item):

@@ -96,7 +96,7 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
         assert await post('{"order": {}}') == 400
         assert await post("no json") == 400
         assert await post('{"x":"' + "x" * 1_100_000 + '"}') == 413
-        assert len(ledger.seen) == 51
+        assert len(ledger.seen) == 52
 
         class Broken(MemoryLedger):
             def begin(self) -> Any:
