@@ -308,7 +308,7 @@ class PostgresSource(Source):
                 raise refusal(f"the slot and the publication {each.name} belong to the source {other}.", hint=OWN)
         if slot is None:
             await server.check_free_slots(session)
-        elif self._client is not None:
+        elif self._client is not None and not (namesake.exists and namesake.is_ours):
             for name in await _readers(self._client, system, origin.slot) - {self.connector_name}:
                 raise ConfigError(f"the slot {origin.slot} belongs to the source {name!r}.", hint=OWN)
         if not found.exists and not await session.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
