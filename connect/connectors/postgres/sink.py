@@ -11,8 +11,8 @@ from ..tables.writer import TableSink, Writer
 from .connection import connected
 from .tables import PostgresTables
 
-SETTINGS = b"SET client_encoding = UTF8; SET extra_float_digits = 1"
-"""A value that is read as text and written again stays the same."""
+SETTINGS = b"SET client_encoding = UTF8; SET extra_float_digits = 1; SET jit = off"
+"""A value that is read as text and written again stays the same. Compiling would take longer than the statements."""
 RETRY_S = 1.0
 """Pending changes are tried again after this time, since another sink may write the rows that they refer to."""
 _PART = r'"(?:[^"]|"")+"'

@@ -37,6 +37,7 @@ NUMERIC = ("INTEGER", "REAL", "NUMERIC")
 """These affinities turn a text that looks like a number into one."""
 LOOKS_NUMERIC = re.compile(r"\s*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\s*")
 BITS = ("bit", "bit varying")
+QUOTE = ord('"')
 INFINITE = ("inf", "-inf")
 HINTS = {
     "SQLITE_BUSY": "Another program holds a lock on the file. End its transaction.",
@@ -172,9 +173,15 @@ class SqliteTables:
         is_bytea = declared == "bytea" and not is_sqlite and kind != "TEXT"
         keeps_text = bool(declared) and sqlite_type(declared, shape.dialect) == "TEXT" and not is_sqlite
         is_float = declared in FLOATS and not is_sqlite
+        takes_integers = kind in ("INTEGER", "NUMERIC") and not is_json
+        takes_texts = kind == "TEXT" and not is_json and name not in shape.blobs
 
         def convert(value: msgspec.Raw) -> Cell:
             data = bytes(value)
+            if takes_integers and data.isdigit() and len(data) < 19:
+                return int(data)
+            if takes_texts and data[0] == QUOTE:
+                return text_of(data)
             if data == b"null":
                 return "null" if name in shape.nulls else None
             if is_json:
@@ -183,7 +190,7 @@ class SqliteTables:
                 return msgspec.json.format(data, indent=-1).decode()
             if data[0] in b"tf":
                 return int(data == b"true")
-            if data[0] != ord('"'):
+            if data[0] != QUOTE:
                 return _number(data.decode(), kind, keeps_text, is_float)
             if name in shape.blobs:
                 return msgspec.json.decode(data, type=bytes)
@@ -278,7 +285,15 @@ class SqliteTables:
         assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
         update = f"UPDATE OR ABORT {target} SET {assignments} WHERE {_match(first)}"
         absent: list[Change] = []
+        lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
+        is_whole = not (first.lacks or first.is_obsolete or lacks_required)
+        has_null_key = any(None in change.key.values() for change in changes)  # which conflicts with no row
         with explained(table):
+            if is_whole and frozenset(first.key) in table.arbiters and not has_null_key:
+                excluded = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in updated)
+                upsert = f"{insert} ON CONFLICT ({', '.join(map(quoted, first.key))}) DO UPDATE SET {excluded}"
+                self._connection.executemany(upsert, ([*(change.row or {}).values()] for change in changes))
+                return []
             for change in changes:
                 row = change.row or {}
                 arguments = [*map(row.__getitem__, updated), *change.key.values()]
@@ -331,10 +346,11 @@ def _number(text: str, kind: str, keeps_text: bool, is_float: bool) -> Cell:
     """Return a JSON number for a column of this affinity. Raises RoundedError."""
     if kind == "TEXT" or (keeps_text and kind not in NUMERIC):
         return text
-    if _is_integer(text, kind):
+    if "." not in text and _is_integer(text, kind):
         return int(text)
     number = float(text)
-    if is_float or Decimal(repr(number)) == Decimal(text):
+    is_short = len(text) <= 15 and 1e-300 < abs(number) < 1e300  # a double keeps 15 digits
+    if is_float or is_short or Decimal(repr(number)) == Decimal(text):
         return number
     if kind in NUMERIC:
         raise RoundedError(number)

@@ -122,8 +122,10 @@ def row_at(records: Columns, index: int) -> Row:
 
 def text_of(value: msgspec.Raw | bytes) -> str:
     """Return the text of a JSON string, and any other JSON value as it is written."""
-    data = bytes(value)
-    return msgspec.json.decode(data, type=str) if data[:1] == b'"' else data.decode()
+    text = str(value, "utf-8")
+    if text[:1] != '"':
+        return text
+    return msgspec.json.decode(value, type=str) if "\\" in text else text[1:-1]
 
 
 def key_value(text: str, declared: str) -> msgspec.Raw:

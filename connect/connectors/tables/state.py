@@ -138,9 +138,10 @@ class Positions:
     async def load(self, database: Database, topic: str, topic_id: str) -> dict[int, int]:
         """Return the offset of each partition of a topic."""
         select = f"SELECT number, next FROM {OFFSETS} WHERE sink = ? AND topic = ?"
-        if not await database.query(select, self._sink(topic_id), topic):
-            adopt = f"UPDATE {OFFSETS} SET sink = ? WHERE sink = ? AND topic = ?"
-            await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
+        if found := await database.query(select, self._sink(topic_id), topic):
+            return dict(found)
+        adopt = f"UPDATE {OFFSETS} SET sink = ? WHERE sink = ? AND topic = ?"
+        await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
         return dict(await database.query(select, self._sink(topic_id), topic))
 
     async def rewind(self, database: Database, topic: str, topic_id: str) -> None:
