@@ -165,6 +165,23 @@ async def test_a_key_of_any_type_finds_its_row(copy, kind, key, value):
     assert await copy.rows() == []
 
 
+@pytest.mark.parametrize(
+    ("kind", "key", "value"),
+    [
+        ("TEXT", "2026-01-02 03:04:05+00", "2026-01-02T03:04:05+00:00"),
+        ("INT", "t", True),
+        ("", "5", 5),
+        ("TEXT", "{a", "{a"),
+    ],
+)
+@limited
+async def test_a_key_without_headers_finds_its_row_in_sqlite(lite, kind, key, value):
+    await lite.sql(f"CREATE TABLE things (id {kind} PRIMARY KEY); INSERT INTO things VALUES ('other')")
+    await lite.write(record(key, {"id": value}))
+    await lite.write(record(key, None))
+    assert await lite.rows() == [("other",)]
+
+
 @pytest.mark.parametrize(("kind", "old", "new"), [("numeric", "1.0", "1.00"), ("citext", '"Ann"', '"ann"')])
 @limited
 async def test_the_tombstone_of_an_equal_key_leaves_its_successor(pg, kind, old, new):

@@ -10,6 +10,7 @@ import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from decimal import Decimal
+from itertools import product
 from typing import Any
 
 import msgspec
@@ -29,7 +30,7 @@ from ..tables.destination import (
     TableError,
     quoted,
 )
-from ..tables.records import Run, Shape, text_of
+from ..tables.records import Run, Shape, key_value, text_of
 from .definition import Definition
 
 MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
@@ -37,6 +38,7 @@ NUMERIC = ("INTEGER", "REAL", "NUMERIC")
 """These affinities turn a text that looks like a number into one."""
 LOOKS_NUMERIC = re.compile(r"\s*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\s*")
 BITS = ("bit", "bit varying")
+TIMESTAMP_KEY = re.compile(r"[0-9]{4,}-[0-9]{2}-[0-9]{2} [0-9]{2}:")
 QUOTE = ord('"')
 INFINITE = ("inf", "-inf")
 HINTS = {
@@ -263,16 +265,15 @@ class SqliteTables:
         return self._run(f"SELECT {texts} FROM {quoted(table.name.table)}")
 
     async def delete(self, table: Table, changes: Sequence[Change]) -> None:
-        """See Database.delete. A key is text, which a column without a type does not compare with its numbers."""
-        names = list(changes[0].key)
-        untyped = [name for name in names if affinity(table.columns[name].type) in ("", "BLOB")]
-        conditions = " AND ".join(quoted(name) + (" IN (?, ?)" if name in untyped else " IS ?") for name in names)
-        arguments = (
-            [form for name, cell in change.key.items() for form in (_forms(cell) if name in untyped else (cell,))]
-            for change in changes
-        )
+        """See Database.delete. A key without types is text, whereas its row may have a number or another text."""
+        statement = f"DELETE FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
+        kinds = [affinity(table.columns[name].type) for name in changes[0].key]
         with explained(table):
-            self._connection.executemany(f"DELETE FROM {quoted(table.name.table)} WHERE {conditions}", arguments)
+            for change in changes:
+                cells = [*change.key.values()]
+                for key in (cells,) if change.is_typed else product(*map(_forms, cells, kinds)):
+                    if self._connection.execute(statement, key).rowcount:
+                        break
 
     async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
         """See Database.write. OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows."""
@@ -325,8 +326,15 @@ def _match(change: Change) -> str:
     return " AND ".join(f"{quoted(name)} IS ?" for name in change.key)
 
 
-def _forms(cell: Cell) -> tuple[Cell, Cell]:
-    return cell, int(cell) if isinstance(cell, str) and _is_integer(cell, "") else cell
+def _forms(cell: Cell, kind: str) -> list[Cell]:
+    """Return what a column of this affinity may have for a part of a key, beginning with the part itself."""
+    if not isinstance(cell, str):
+        return [cell]
+    if kind != "TEXT" and cell in ("t", "f"):
+        return [cell, int(cell == "t")]
+    if kind not in ("TEXT", *NUMERIC) and _is_integer(cell, kind):
+        return [cell, int(cell)]
+    return [cell, text_of(key_value(cell, TIMESTAMPTZ))] if TIMESTAMP_KEY.match(cell) else [cell]
 
 
 def _is_integer(text: str, kind: str) -> bool:

@@ -135,7 +135,8 @@ class Decoder:
         return self._deletion({name: key_value(text, self._type(name)) for name, text in fields})
 
     def _deletion(self, key: Row) -> tuple[str, Change]:
-        return self._identity(key), Change(self._cells(key), None, True, is_exact=self._is_exact)
+        change = Change(self._cells(key), None, True, is_typed=bool(self._shape.types), is_exact=self._is_exact)
+        return self._identity(key), change
 
     def _key_row(self, key: bytes | None) -> Row:
         """Return the fields that a record's key has. Raises ValueError and UnknownOrderError."""
@@ -204,7 +205,7 @@ class Changes:
         written = self._rows.pop((records.topic, key), None)
         earlier = self.by_row.get(written) if written and key is not None else None
         if written and earlier and earlier.key:  # the value may write the key in another way
-            identity, change = written, Change(earlier.key, None, True, is_exact=earlier.is_exact)
+            identity, change = written, Change(earlier.key, None, True, is_typed=True, is_exact=earlier.is_exact)
         else:
             identity, change = decoder.tombstone(key)
         self.by_row[identity] = change
