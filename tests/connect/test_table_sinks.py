@@ -574,6 +574,19 @@ async def test_a_user_needs_no_right_but_to_write_rows(pg, url):
 
 
 @limited
+async def test_a_server_that_does_not_respond_is_noticed(pg, database):
+    await pg.write(person(1, "a"), create=True)
+    sink = await pg.open()
+    sink.timeout_s = 0.1
+    async with database.transaction():
+        await pg.sql("LOCK TABLE things")
+        with pytest.raises(TimeoutError, match="has not completed a transaction"):
+            await sink.write(pg.batch(person(2, "b")))
+    await sink.close()
+    assert await pg.offsets() == {("t", 0): 1}
+
+
+@limited
 async def test_a_locked_file_holds_the_sink(lite, monkeypatch):
     monkeypatch.setattr("ottla.connect.connectors.sqlite.database.WAIT_S", 0.01)
     await lite.write(person(1, "a"), create=True)

@@ -1,8 +1,13 @@
 """The sink for PostgreSQL: rows are inserted, updated and deleted by their key, exactly once."""
 
 import asyncio
+import os
 import re
-from collections.abc import Iterable, Mapping
+import socket
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+
+import psycopg
 
 from ...model import Batch
 from ...secrets import Secret
@@ -29,6 +34,8 @@ class PostgresSink(TableSink):
     """Such as ``postgresql://writer:${env:PASSWORD}@db/reports``."""
     table: str
     """Such as ``orders`` or ``shop.orders``. ``{topic}``, ``{schema}`` and ``{table}`` are replaced."""
+    timeout_s: float = 300.0
+    """The connection is ended if the server has not completed a transaction in this time."""
 
     batch_records = 20_000
 
@@ -42,10 +49,32 @@ class PostgresSink(TableSink):
 
     async def _connect(self) -> None:
         self._database = await connected(self.url)
-        await self._database.execute(SETTINGS)
         tables = PostgresTables(self._database)
         self._copied = tables.copied
-        await self._writer.open(tables)
+        with self._timeout():
+            await self._database.execute(SETTINGS)
+            await self._writer.open(tables)
+
+    @contextmanager
+    def _timeout(self) -> Iterator[None]:
+        """Raise TimeoutError if the block takes too long. Keepalives miss a server whose host still responds."""
+        expired = asyncio.Event()
+
+        def abort() -> None:  # cancelling the statement would wait for the server, too
+            expired.set()
+            with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self._database.fileno())) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
+
+        timer = asyncio.get_running_loop().call_later(self.timeout_s, abort)
+        try:
+            yield
+        except Exception as error:
+            if expired.is_set():
+                why = f"PostgreSQL has not completed a transaction in {self.timeout_s:g} s"
+                raise TimeoutError(f"{why}. Look for a lock that blocks it, or raise timeout_s.") from error
+            raise
+        finally:
+            timer.cancel()
 
     async def close(self) -> None:
         """See Connector.close."""
@@ -58,12 +87,14 @@ class PostgresSink(TableSink):
     async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
         """See Sink.offsets."""
         async with self._lock:
-            return await self._writer.offsets(partitions)
+            with self._timeout():
+                return await self._writer.offsets(partitions)
 
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
         async with self._lock:
-            await self._writer.write(batch)
+            with self._timeout():
+                await self._writer.write(batch)
 
     async def _retry(self) -> None:
         now_s, took_s = asyncio.get_running_loop().time, 0.0
@@ -74,7 +105,8 @@ class PostgresSink(TableSink):
                 try:
                     if self._writer.pending and self._database.closed:
                         await self._connect()
-                    await self._writer.retry_pending()
+                    with self._timeout():
+                        await self._writer.retry_pending()
                 except Exception as error:  # the changes stay pending
                     self._writer.warn(f"pending changes cannot be applied: {error}", "retry")
                 took_s = now_s() - began_s
