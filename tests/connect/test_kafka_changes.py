@@ -151,6 +151,25 @@ async def test_a_running_source_takes_no_record_of_a_recreated_topic_for_the_old
 
 
 @limited
+async def test_records_are_not_yielded_if_their_topic_has_another_id_by_then(kafka, monkeypatch):
+    """The consumer gets no error if a topic is recreated and refilled between two of its fetches."""
+    from ottla.connect.connectors.kafka.topics import described
+
+    async def with_other_ids(admin, names):
+        return {name: topic._replace(id="other") for name, topic in (await described(admin, names)).items()}
+
+    monkeypatch.setattr(f"{SOURCE}.LOOK_S", 1000)
+    kafka.create("unnoticed")
+    source = kafka.source("unnoticed")
+    await source.open()
+    async with aclosing(source.read("", None)) as items:
+        _, position = await catch_up(items)
+        monkeypatch.setattr(f"{SOURCE}.described", with_other_ids)
+        kafka.send("unnoticed", [b"1"])
+        assert await catch_up(items, position) == ([], position)
+
+
+@limited
 async def test_a_position_of_an_earlier_release_goes_on(kafka):
     kafka.create("released", 2)
     kafka.send("released", [b"a", b"b"])

@@ -198,6 +198,7 @@ class _Reading:
             elif error.code() == KafkaError._PARTITION_EOF:  # which is behind transaction markers, too
                 ends[partition], at_end[partition] = message.offset(), True
             elif error.code() in STALE:
+                log.warning("%s-%s is assigned again: %s", topic, number, error.str())
                 return None
             else:
                 raise KafkaException(error)
