@@ -16,6 +16,8 @@ class Connector:
     """The name that the user has given this connector. It is set before any method is called."""
     errors_tolerance = "all"
     """The setting ``errors.tolerance``. With ``none`` the connector stops at a bad record, and makes no dead letter."""
+    skipped_records = 0
+    """A connector adds the records that it leaves out by design, and logs why. The count is a metric of its task."""
 
     def attach(self, client: Client) -> None:
         """Get the client of Ottla's cluster. Few connectors need it, such as to create topics."""

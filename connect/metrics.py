@@ -15,6 +15,7 @@ LABELS = ["connector", "task"]
 COUNTERS = {
     "records": "Records that a task has written",
     "dead_letters": "Records that a task could not write",
+    "skipped_records": "Records that a connector has left out by design, such as those that a TRUNCATE has superseded",
     "restarts": "How often a task has failed and was started again",
 }
 GAUGES = {
@@ -33,6 +34,7 @@ class TaskSample(NamedTuple):
     running: bool
     lag_seconds: float
     waiting: bool
+    skipped_records: int
 
 
 Samples = Mapping[tuple[str, int], TaskSample]

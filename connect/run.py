@@ -54,7 +54,7 @@ class _Run:
         self._supervisor = Supervisor(self.name, self._work)
         self._progress = Progress(self.name)
         self._task: SourceTask | SinkTask | None = None
-        self._records = 0  # of earlier attempts
+        self._records = self._skipped = 0  # of earlier attempts
 
     async def run(self) -> ConfigError | None:
         log.info("%s runs.", self.name)
@@ -77,9 +77,10 @@ class _Run:
         finally:
             self._task = None
             self._records += task.records
+            self._skipped += task.skipped
             self._progress.stop_waiting()
 
-    def sample(self) -> tuple[int, int, int, bool, float, bool]:
+    def sample(self) -> tuple[int, int, int, bool, float, bool, int]:
         """Return the fields of a TaskSample."""
         task, progress, supervisor = self._task, self._progress, self._supervisor
         is_held = supervisor.state is State.RESTARTING and bool(supervisor.held_by)
@@ -90,6 +91,7 @@ class _Run:
             task is not None,
             progress.lag_s(task is not None and task.is_idle),
             is_held or bool(progress.waiting),
+            self._skipped + (0 if task is None else task.skipped),
         )
 
 

@@ -82,6 +82,11 @@ class SinkTask:
         self._suspects: list[Bad] = []  # that the inputs have stored
 
     @property
+    def skipped(self) -> int:
+        """The number of records that the connector has left out by design."""
+        return self._sink.skipped_records
+
+    @property
     def dead_letters(self) -> int:
         """The number of dead letters that it has stored."""
         return self.progress.dead_letters

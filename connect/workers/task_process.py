@@ -48,7 +48,7 @@ class TaskProcess:
         self.state = State.UNASSIGNED
         self.trace: str | None = None
         self.report = Report()
-        self.records = self.dead_letters = 0  # of earlier processes
+        self.records = self.dead_letters = self.skipped = 0  # of earlier processes
         self._behind_since_s = time.monotonic()
         self._memory_max = bytes_of(MEMORY, spec.properties[MEMORY]) if MEMORY in spec.properties else 0
         self._process: AnyProcess | None = None
@@ -161,6 +161,7 @@ class TaskProcess:
             self._behind_since_s = time.monotonic()
         self.records += self.report.records
         self.dead_letters += self.report.dead_letters
+        self.skipped += self.report.skipped
         waiting = f"the destination: {failure.message}" if failure.is_held else ""
         self.report = Report(topics=self.report.topics, limits=self.report.limits, waiting=waiting)
         self.state, self.trace = State.FAILED if failure.is_final else State.RESTARTING, failure.trace

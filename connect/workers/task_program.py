@@ -75,6 +75,7 @@ class Report(msgspec.Struct):
     failure: Failure | None = None
     lag_s: float | None = None  # since the task had stored everything; None if this process never had
     waiting: str = ""
+    skipped: int = 0
 
 
 def run_task(spec: TaskSpec, channel: socket.socket) -> None:
@@ -168,7 +169,9 @@ class _Reports:
         """Send a report, unless nothing has changed, the task has not begun, or the worker does not read."""
         task, ledger = self._task, self._ledger
         topics = sorted({*self._topics, *ledger.topics} - self._internal)
-        report = Report(task.records, task.dead_letters, task.is_idle, topics, dict(ledger.limits))
+        report = Report(
+            task.records, task.dead_letters, task.is_idle, topics, dict(ledger.limits), skipped=task.skipped
+        )
         lag_s = task.progress.lag_s(report.is_idle)
         report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, task.progress.waiting
         if (task.has_begun or report.waiting) and report != self._sent:

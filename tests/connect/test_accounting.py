@@ -285,6 +285,7 @@ async def test_a_large_record_of_a_source_is_counted_kept_whole_and_retried(clie
     class Large(Source):
         async def read(self, unit, position):
             if position is None:
+                self.skipped_records += 2
                 yield [Record(name, large, b"1"), Record(name, b"small", b"2", position=1)]
 
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -297,6 +298,8 @@ async def test_a_large_record_of_a_source_is_counted_kept_whole_and_retried(clie
         page = ""
         while f'ottla_connect_dead_letters_total{{connector="{name}",task="0"}} 1.0' not in page:
             page = await (await session.get(f"http://{address}/metrics")).text()
+    assert f'ottla_connect_skipped_records_total{{connector="{name}",task="0"}} ' in page
+    assert f'ottla_connect_skipped_records_total{{connector="{name}",task="0"}} 0.0' not in page
     work.cancel()
     await asyncio.wait([work])
     await client.admin.alter_topic_config(name, {"max.message.bytes": 3_000_000})

@@ -66,7 +66,7 @@ async def test_a_large_column_that_an_update_did_not_touch_is_absent_and_sinks_l
 async def test_a_column_that_is_added_in_mid_stream_arrives(url: str, database: Any) -> None:
     await database.execute(f"CREATE TABLE things ({COLUMNS}); INSERT INTO things VALUES (1)")
     ledger = MemoryLedger()
-    task = begin(url, ledger)
+    task = begin(url, ledger, migrations="warn")
     await until(ledger, task, 1)
     await database.execute("UPDATE things SET name = 'new'")
     await until(ledger, task, 2)

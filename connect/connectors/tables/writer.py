@@ -206,6 +206,7 @@ class Writer:
             log.info("%s %s", self.sink.connector_name or "the sink", line)
         for reason, count in (+done.skipped).items():
             self.skipped[reason] += count
+            self.sink.skipped_records += count
             total = self.skipped[reason]
             self.warn(f"skipped {count} {reason} records for {done.name}, {total} in all", (done.name, reason))
         name = self._canonical(done.name)

@@ -30,6 +30,7 @@ class Figures:
                 running=task.state is State.RUNNING,
                 lag_seconds=task.lag_s,
                 waiting=bool(task.waiting),
+                skipped_records=task.skipped + task.report.skipped,
             )
             memory.add_metric([name, str(number)], task.memory_bytes())
         yield from (*task_metrics(samples), memory)
