@@ -279,6 +279,11 @@ class History:
             columns = chance.sample(table.values, chance.randint(1, min(2, len(table.values))))
             assigned = ", ".join(f"{quoted(each.name)} = {self._value(each)}" for each in columns)
             return f"UPDATE {table} SET {assigned} WHERE {self._some(table)}"
+        if kind < 0.9 and (
+            loose := [each for each in table.columns if each.name in table.key and each.type == "citext"]
+        ):
+            name = quoted(loose[0].name)  # an equal key with another text
+            return f"UPDATE {table} SET {name} = {chance.choice(['upper', 'lower'])}({name}) WHERE {self._some(table)}"
         names, new = ", ".join(map(quoted, table.key)), ", ".join(self._key(table).values())
         one = f"SELECT {names} FROM {table} ORDER BY random() LIMIT 1"
         is_free = f"NOT EXISTS (SELECT FROM {table} WHERE ({names}) = ({new}))"
