@@ -9,7 +9,7 @@ import pytest
 
 from ottla.connect.testing import MemoryLedger, MemoryOutputs
 from tests.client.time_limit import limited
-from tests.connect.test_postgres import begin, end, until
+from tests.connect.test_postgres import begin, caught_up, end, until
 
 
 class DyingLedger(MemoryLedger):
@@ -89,6 +89,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
         await database.execute("SELECT pg_reload_conf()")
         await database.execute("ALTER ROLE tester RESET synchronous_commit")
     await asyncio.wait(hanging)
+    await caught_up(ledger, task)
     await database.execute("INSERT INTO things VALUES (3, 'last')")
     found = await until(ledger, task, 3)
     await end(task)

@@ -199,6 +199,23 @@ async def test_the_server_can_shut_down_without_ending_the_source_first(monkeypa
             assert "database system is shut down" in (postgres.data / "log").read_text()
 
 
+@pytest.mark.real_system
+@limited
+async def test_the_server_can_shut_down_while_nothing_can_be_stored():
+    with server() as postgres:
+        async with session(postgres.url) as database:
+            await database.execute(THINGS)
+        made = Reading(postgres.url, timeout_s=1000).make()
+        await made.open()
+        items = made.read("", None)
+        while not isinstance(await anext(items), list):  # then the source is not resumed, and nothing is confirmed
+            pass
+        await asyncio.to_thread(postgres.stop)
+        await items.aclose()
+        await made.close()
+        assert "database system is shut down" in (postgres.data / "log").read_text()
+
+
 @pytest.mark.parametrize("kind", ["walsender", "client backend"])
 @limited
 async def test_a_silent_server_is_noticed(kind, url, database):
@@ -363,10 +380,83 @@ async def test_an_excluded_column_reaches_no_topic_even_after_it_is_renamed(url,
         await database.execute("UPDATE things SET note = 'early, too'")
         await source.until(lambda: len(source.ledger.records) == 2)
         await database.execute("ALTER TABLE things RENAME note TO remark; UPDATE things SET remark = 'early again'")
-        with pytest.raises(ConfigError, match="was renamed to remark"):
+        with pytest.raises(ConfigError, match=r"was renamed to public\.things\.remark"):
             await source.running
     assert "early" not in repr(source.ledger.records)
     assert "note" not in repr(source.ledger.records)
+
+
+@pytest.mark.parametrize(
+    "migration",
+    [
+        "ALTER TABLE things RENAME note TO old; UPDATE things SET old = 'early'; ALTER TABLE things RENAME old TO note",
+        "CREATE TABLE kid (PRIMARY KEY (id)) INHERITS (things); INSERT INTO kid VALUES (2, 'early')",
+        "ALTER TABLE things RENAME TO things_2",
+    ],
+)
+@limited
+async def test_an_excluded_column_stays_excluded_under_other_names(migration, url, database):
+    await database.execute(THINGS)
+    async with Reading(url, tables="things*", exclude_columns="things.note") as source:
+        await source.has([[1]])
+    await database.execute(migration)
+    if "things_2" in migration:
+        assert "was renamed to public.things_2.note" in await source.refusal()
+    else:
+        async with source:
+            await source.until(lambda: source.task.is_idle)
+        assert len(source.ledger.records) > 1
+    assert "early" not in repr(source.ledger.records)
+
+
+@pytest.mark.parametrize(
+    ("publication", "before", "after"),
+    [
+        ("ALL TABLES", "TABLE things SET UNLOGGED", "TABLE things SET LOGGED"),
+        ("TABLES IN SCHEMA public", "TABLE things SET SCHEMA away", "TABLE away.things SET SCHEMA public"),
+        ("TABLE things", "PUBLICATION ottla SET (publish = 'insert')", "PUBLICATION ottla SET (publish = 'delete')"),
+        ("TABLE things", "PUBLICATION ottla DROP TABLE things", "PUBLICATION ottla ADD TABLE things"),
+    ],
+)
+@limited
+async def test_a_time_in_which_changes_were_not_published_is_no_gap(publication, before, after, url, database):
+    await database.execute(f"{THINGS}; CREATE SCHEMA IF NOT EXISTS away; CREATE PUBLICATION ottla FOR {publication}")
+    async with Reading(url) as source:
+        await source.has([[1, "early"]])
+    await database.execute("VACUUM FULL things")
+    async with source:
+        await source.until(lambda: source.task.is_idle)
+    assert len(source.ledger.records) == 1
+    await database.execute(f"ALTER {before}")
+    await database.execute(f"DELETE FROM {'away.' * ('away' in before)}things; ALTER {after}")
+    async with source:
+        await source.until(lambda: source.task.is_idle)
+    assert source.table() == []
+
+
+@limited
+async def test_a_partition_that_was_loaded_while_it_was_unlogged_is_copied(url, database):
+    await database.execute("CREATE TABLE things (id int PRIMARY KEY) PARTITION BY RANGE (id)")
+    async with Reading(url) as source:
+        await source.has([])
+    await database.execute("CREATE UNLOGGED TABLE part PARTITION OF things DEFAULT; INSERT INTO things VALUES (1)")
+    await database.execute("ALTER TABLE part SET LOGGED")
+    async with source:
+        await source.until(lambda: source.task.is_idle)
+    assert source.table() == [[1]]
+
+
+@limited
+async def test_a_table_is_copied_again_if_a_type_within_a_type_is_altered(url, database):
+    await database.execute("CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN moods AS mood[]")
+    await database.execute("CREATE TYPE pair AS (n int, moods moods); CREATE TABLE things (id int PRIMARY KEY, v pair)")
+    await database.execute("INSERT INTO things VALUES (1, '(5,{sad})')")
+    async with Reading(url) as source:
+        await source.has([[1, "(5,{sad})"]])
+        await database.execute("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+        await source.has([[1, "(5,{blue})"]])
+        await database.execute("ALTER TYPE pair DROP ATTRIBUTE n")
+        await source.has([[1, "({blue})"]])
 
 
 @limited
@@ -378,6 +468,10 @@ async def test_a_new_label_copies_one_table_again(url, database):
         async with source:
             await source.until(lambda: source.task.is_idle)
         assert [[topic for topic, _, _ in source.ledger.seen].count(each) for each in ("things", "more")] == counts
+    source.settings |= {"snapshots": {"more": "c"}, "snapshots_replace": True}
+    async with source:
+        await source.until(lambda: source.task.is_idle)
+    assert [header(record.headers, TRUNCATE) for record in source.ledger.records[4:]] == [b"", None]
 
 
 @pytest.mark.parametrize(

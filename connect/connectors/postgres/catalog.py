@@ -27,7 +27,7 @@ class Attribute(msgspec.Struct, frozen=True, array_like=True):
     generated: str  # "", s(tored) or v(irtual)
     version: int
     is_readable: bool
-    labels: tuple[tuple[int, str], ...]  # of its enum, each with its object id
+    labels: tuple[tuple[int, str], ...]  # of the enums in its type, and the fields of composite types, by object id
 
 
 class PrimaryKey(msgspec.Struct, frozen=True, array_like=True):
@@ -47,6 +47,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     columns: tuple[int, ...] | None  # its column list
     has_filter: bool
     is_by_ancestor: bool
+    is_listed: bool  # not by its schema, or as one of all tables
 
 
 class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
@@ -61,8 +62,9 @@ class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
     is_logged: bool
     identity: str  # relreplident
     file: int  # changes with TRUNCATE, VACUUM FULL, and an ALTER that rewrites the rows
+    toast: int  # its TOAST table, or 0. Of these three, only the ALTER gives it another one.
     parents: tuple[tuple[int, int], ...]  # each with the transaction that has attached this table
-    began_attached: bool  # made by CREATE TABLE ... PARTITION OF, so it never had rows of its own
+    began_attached: bool  # made by CREATE TABLE ... PARTITION OF and never unlogged, so the log has all its rows
     is_owned: bool
     may_use_schema: bool
     has_row_security: bool  # for this user
@@ -119,11 +121,11 @@ WITH RECURSIVE named AS (
 )
 SELECT coalesce(json_agg(json_build_array(
     c.oid::int8, n.nspname, c.relname, format('%I.%I', n.nspname, c.relname), c.relkind, c.relispartition,
-    c.relpersistence = 'p', c.relreplident, c.relfilenode::int8,
+    c.relpersistence = 'p', c.relreplident, c.relfilenode::int8, c.reltoastrelid::int8,
     ARRAY(SELECT ARRAY[inhparent::int8, xmin::text::int8] FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno),
     -- ATTACH PARTITION updates the rows of the columns, but not those of the system columns.
     (SELECT count(DISTINCT (xmin::text, cmin::text)) = 1 FROM pg_attribute
-        WHERE attrelid = c.oid AND attnum IN (-1, 1)),
+        WHERE attrelid = c.oid AND attnum IN (-1, 1)) AND c.relfilenode IN (0, c.oid),
     pg_has_role(c.relowner, 'USAGE'), has_schema_privilege(n.oid, 'USAGE') IS NOT FALSE, row_security_active(c.oid),
     (SELECT json_build_array(k.oid::int8, k.conkey, k.condeferrable, i.indisreplident, ARRAY(
             SELECT DISTINCT opcnamespace::regnamespace::text FROM pg_opclass WHERE oid = ANY(i.indclass::oid[])))
@@ -132,26 +134,40 @@ SELECT coalesce(json_agg(json_build_array(
     ARRAY(SELECT json_build_array(
             a.attnum, a.attname, a.atttypid::int8, a.atttypmod, a.attgenerated, a.xmin::text::int8,
             has_column_privilege(c.oid, a.attnum, 'SELECT') IS NOT FALSE,
-            ARRAY(SELECT json_build_array(e.oid::int8, e.enumlabel) FROM pg_type t JOIN pg_enum e
-                ON e.enumtypid = ANY(ARRAY[t.oid, t.typelem, t.typbasetype])
-                WHERE t.oid = a.atttypid AND a.atttypid >= 16384 ORDER BY e.oid))
+            CASE WHEN a.atttypid < 16384 THEN '[]' ELSE ({labels}) END)
         FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
         AND (NOT c.relispartition OR c.oid IN (SELECT oid FROM named)) ORDER BY a.attnum),
     (WITH RECURSIVE up AS (
             SELECT c.oid UNION SELECT inhparent FROM up JOIN pg_inherits ON inhrelid = up.oid AND c.relispartition)
-        SELECT json_build_array(m.oid::int8, m.columns, m.has_filter, m.relation <> c.oid)
+        SELECT json_build_array(m.oid::int8, m.columns, m.has_filter, m.relation <> c.oid, m.rank = 3)
         FROM pg_publication p, LATERAL (
-            SELECT 1 AS rank, p.oid, NULL::int2[] AS columns, false AS has_filter, up.oid AS relation
+            SELECT 1 AS rank, p.oid::int8, NULL::int2[] AS columns, false AS has_filter, up.oid AS relation
             FROM up WHERE p.puballtables
-            UNION ALL SELECT 3, r.oid, {lists}, up.oid
+            UNION ALL SELECT 3, r.oid::int8, {lists}, up.oid
             FROM up JOIN pg_publication_rel r ON r.prrelid = up.oid AND r.prpubid = p.oid
             {schemas}
         ) m WHERE p.pubname = {publication} ORDER BY m.relation = c.oid, m.rank LIMIT 1)
 ) ORDER BY c.oid), '[]')::text
 FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace
 """
-_SCHEMAS = """UNION ALL SELECT 2, s.oid, NULL, false, up.oid FROM up JOIN pg_class u ON u.oid = up.oid
-    JOIN pg_publication_namespace s ON s.pnnspid = u.relnamespace AND s.pnpubid = p.oid"""
+_LABELS = """
+WITH RECURSIVE parts AS (
+    SELECT a.atttypid AS oid UNION SELECT part FROM parts JOIN pg_type t USING (oid), unnest(
+        ARRAY[t.typelem, t.typbasetype] || ARRAY(SELECT rngsubtype FROM pg_range WHERE rngtypid = t.oid)
+        || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid AND attnum > 0)) part WHERE part >= 16384
+)
+SELECT coalesce(json_agg(json_build_array(oid::int8, label) ORDER BY oid), '[]') FROM (
+    SELECT e.oid, e.enumlabel::text AS label FROM parts JOIN pg_enum e ON e.enumtypid = parts.oid
+    UNION ALL SELECT t.oid, ARRAY(
+        SELECT attnum FROM pg_attribute WHERE attrelid = t.typrelid AND attnum > 0 AND NOT attisdropped ORDER BY 1
+    )::text FROM parts JOIN pg_type t USING (oid) WHERE t.typtype = 'c') labels
+"""
+_SCHEMAS = """
+UNION ALL SELECT 2, s.oid::int8 + d.xmin::text::int8, NULL, false, up.oid FROM up
+JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = up.oid AND d.refclassid = 'pg_namespace'::regclass
+JOIN pg_publication_namespace s ON s.pnnspid = d.refobjid AND s.pnpubid = p.oid
+"""
+"""The dependency of a table on its schema is written again when it moves to another schema, or back."""
 _TYPE = """
 SELECT typname, typtype, typbasetype::int8, typtypmod,
     CASE WHEN typoutput = 'array_out'::regproc THEN typelem::int8 END, typdelim, format_type(oid, %s),
@@ -166,6 +182,7 @@ async def read_tables(session: Session, condition: sql.Composable, publication: 
     statement = sql.SQL(_TABLES).format(
         condition=condition,
         publication=publication,
+        labels=sql.SQL(_LABELS),
         lists=sql.SQL("r.prattrs::int2[], r.prqual IS NOT NULL" if is_15 else "NULL, false"),
         schemas=sql.SQL(_SCHEMAS if is_15 else ""),
     )

@@ -23,7 +23,7 @@ from ...table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
 from .catalog import TypeInfo, Types
 from .messages import Begun, Change, Committed, PlainRow, Relation, Row, Truncated, decode, plain_row
 from .pieces import Piece
-from .position import Checkpoint, TableState
+from .position import Checkpoint, Storage, TableState
 from .row_changes import RecordFormat, RowChange, TableSchema, TextRow
 from .row_format import RowFormat, Rows, nulls_header
 from .selection import Selection, Table
@@ -222,7 +222,7 @@ class Changes:
         for name in [name for name, state in self.states.items() if state.oid in ancestors]:
             state = self.states[name]
             if relation.number not in state.partitions:
-                self.set_state(name, replace(state, partitions={**state.partitions, relation.number: (0, 0)}))
+                self.set_state(name, replace(state, partitions={**state.partitions, relation.number: Storage()}))
                 self.has_diverged = True
 
     def set_state(self, name: str, state: TableState) -> None:
@@ -275,8 +275,9 @@ class Changes:
             log.warning("%s copies %s again: it has another primary key.", self._output.source, name)
             self.set_state(name, replace(state, key=key).next_generation(self._begun.time_us).copied_again())
             self.has_diverged = True
+        sent = [column.name for column in relation.columns]
         present = set() if table is None else {column.name for column in table.entry.columns}
-        if table is not None and (gone := [each for each in places if each not in present and not state.has_had(each)]):
+        if table is not None and (gone := [each for each in sent if each not in present and not state.has_had(each)]):
             self.set_state(name, self.states[name].with_former(gone))
             self.copy_again(name, f"it has had a column {gone[0]} for a time")
         order = key if table is None or set(table.key_names) != set(key) else tuple(each.name for each in table.key)
@@ -289,12 +290,18 @@ class Changes:
         self, name: str, relation: Relation, table: Table | None
     ) -> tuple[dict[str, TypeInfo], dict[str, int]]:
         """Return the columns of a table's records, and where those are that the relation has."""
-        schema = self.states[name].schema
+        state = self.states[name]
+        schema = state.schema
+        hidden = set() if table is None else {it.name for it in table.entry.columns if it.number in table.excluded}
+        is_strict = bool(hidden) or state.has_exclusions  # an unknown name may be an earlier one of an excluded column
         wanted = {} if table is None else {column.name: column for column in table.columns}
         generated = set() if table is None else {column.name for column in table.entry.columns if column.generated}
         columns, places = dict[str, TypeInfo](), dict[str, int]()
         for place, column in enumerate(relation.columns):
             is_excluded = self._selection.excludes(schema, name[len(schema) + 1 :], column.name)
+            is_excluded |= column.name in hidden or (
+                is_strict and not (column.name in wanted or state.sends(column.name))
+            )
             if not is_excluded and (column.name in wanted or column.name not in generated):
                 columns[column.name], places[column.name] = self._types[column.kind, column.modifier], place
         if columns.keys() <= wanted.keys():  # a partition may have its columns in another order

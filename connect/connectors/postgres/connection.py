@@ -73,7 +73,7 @@ class Session:
         # Names may contain %, so a composed statement has literals instead of arguments.
         text = statement.encode() if isinstance(statement, str) else statement.as_bytes(self.connection)
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(self._timeout_s, self._abort)
+        timer = loop.call_later(self._timeout_s, self.abort)
         try:
             return await self.connection.execute(text, arguments or None, prepare=False)
         except psycopg.OperationalError as error:
@@ -110,11 +110,18 @@ class Session:
             raise
         await self.execute("COMMIT")
 
+    async def is_alive(self) -> bool:
+        """Whether the server has not ended the connection."""
+        if self.connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+            with suppress(psycopg.Error, TimeoutError):
+                await self.execute("SELECT")
+        return not self.connection.closed
+
     async def aclose(self) -> None:
         """Disconnect."""
         await self.connection.close()
 
-    def _abort(self) -> None:
+    def abort(self) -> None:
         """End the connection. A request to cancel the statement would wait for the server, too."""
         with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self.connection.fileno())) as copy:
             copy.shutdown(socket.SHUT_RDWR)

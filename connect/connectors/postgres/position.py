@@ -8,20 +8,28 @@ replace all earlier ones as a new generation (see ``table_headers``). A needless
 
 import base64
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from .messages import as_lsn, position_of
-from .selection import Table
+from .selection import Publication, Table
 
 WHOLE = 0
 """In ``TableState.copies``: all rows, as opposed to those of one partition."""
 DIGEST = 4
 UNSENT, EXCLUDED = "....", "----"
 """In ``TableState.columns``, in place of the digest of a type: the column is in no record."""
+
+
+class Storage(NamedTuple):
+    """Where a table, or one of its partitions, has its rows. All is 0 if only the log has shown the partition."""
+
+    attachment: int = 0
+    file: int = 0
+    toast: int = 0
 
 
 class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -37,8 +45,9 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     columns: str = ""  # for each column number, the digests of its name and of its type
     former: tuple[str, ...] = ()  # digests of the names of columns that are gone; a copy may still have their values
     versions: tuple[int, int] = (0, 0)  # change with each ALTER of a column of the key, and of any column
-    labels: tuple[int, int] = (0, 0)  # the highest object id of the labels of its enums, and their digest
-    partitions: dict[int, tuple[int, int]] = {}  # attachment and file; (0, 0) if only the log has shown the partition
+    labels: tuple[int, int] = (0, 0)  # the highest object id in ``Attribute.labels``, and their digest
+    partitions: dict[int, Storage] = {}
+    options: int = 0  # the version of the publication, or 0 if it is unknown
     snapshot: str = ""  # its item of the setting ``snapshots``
     copies: tuple[int, ...] = ()  # what is left to copy: WHOLE, or object ids of partitions
     after: tuple[str, ...] | None = None  # the primary key up to which ``copies[0]`` is copied
@@ -54,6 +63,15 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     def has_had(self, column: str) -> bool:
         """Whether the table has or had a column of this name."""
         return _digest(column) in (*self.former, *(name for name, _ in _pairs(self.columns)))
+
+    def sends(self, column: str) -> bool:
+        """Whether records have a column of this name."""
+        return any(name == _digest(column) and kind not in (UNSENT, EXCLUDED) for name, kind in _pairs(self.columns))
+
+    @property
+    def has_exclusions(self) -> bool:
+        """Whether ``exclude_columns`` names one of its columns."""
+        return any(kind == EXCLUDED for _, kind in _pairs(self.columns))
 
     def with_former(self, columns: Iterable[str]) -> "TableState":
         """Return this state with more names of columns that are gone."""
@@ -141,7 +159,9 @@ def state_of(table: Table, old: TableState | None = None) -> TableState:
         columns="".join(name + kind for name, kind in pairs),
         versions=(_crc([each.version for each in table.key]), _crc([each.version for each in table.columns])),
         labels=(highest, _labels(table, highest)) if highest else (0, 0),
-        partitions={each.table.oid: (each.attachment, each.table.file) for each in table.partitions},
+        partitions={
+            each.table.oid: Storage(each.attachment, each.table.file, each.table.toast) for each in table.partitions
+        },
     )
 
 
@@ -152,11 +172,18 @@ class Verdict(NamedTuple):
     reason: str = ""
 
 
-def reconcile(
-    old: TableState | None, table: Table, snapshot: str, now_us: int, *, is_via_root: bool, follows_migrations: bool
-) -> Verdict:
+class Policy(NamedTuple):
+    """The settings that decide when a table is copied again."""
+
+    label_of: Callable[[Table], str]  # its item of ``snapshots``
+    snapshots_replace: bool
+    follows_migrations: bool
+
+
+def reconcile(old: TableState | None, table: Table, publication: Publication, policy: Policy, now_us: int) -> Verdict:
     """Compare a table with its state. A higher generation in the result must be announced, unless ``old`` is None."""
-    new = replace(state_of(table, old), snapshot=snapshot)
+    snapshot, follows_migrations = policy.label_of(table), policy.follows_migrations
+    new = replace(state_of(table, old), snapshot=snapshot, options=publication.version)
     if old is None:
         return Verdict(replace(new, generation=now_us).copied_again())
     if old.oid != new.oid:
@@ -167,13 +194,14 @@ def reconcile(
     if old.key != new.key:
         return Verdict(new.next_generation(now_us).copied_again(), "it has another primary key")
     if snapshot and snapshot != old.snapshot:
+        if policy.snapshots_replace:
+            return Verdict(new.next_generation(now_us).copied_again(), "it has a new label in snapshots")
         new = new.copied_again()
-    is_rewritten = any(
-        file and new.partitions.get(oid, (0, file))[1] != file for oid, (_, file) in old.partitions.items()
-    )
-    if reason := _why_rows_are_gone(old, new, table, is_rewritten, is_via_root):
+    rewritten = [(was, new.partitions[oid]) for oid, was in old.partitions.items() if oid in new.partitions]
+    rewritten = [(was, now) for was, now in rewritten if was.file not in (0, now.file)]
+    if reason := _why_rows_are_gone(old, new, table, rewritten, publication):
         return Verdict(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
-    if reason := _why_values_differ(old, new, table, is_rewritten):
+    if reason := _why_values_differ(old, new, table, bool(rewritten)):
         return Verdict(new.copied_again() if follows_migrations else new, reason)
     attached = [
         each.table
@@ -186,28 +214,37 @@ def reconcile(
     return Verdict(new)
 
 
-def renamed_exclusion(old: TableState, table: Table) -> str | None:
-    """Return a column that ``exclude_columns`` has named until it was renamed. It must not reach the topic."""
-    pairs = _pairs(old.columns if old.oid == table.entry.oid else "")
+def renamed_exclusion(old: TableState, table: Table, *, is_renamed: bool) -> str | None:
+    """Return a column that ``exclude_columns`` has named until it, or its table, was renamed. It must not be sent."""
+    pairs = _pairs(old.columns)
     for column in table.columns:
         name, kind = pairs[column.number - 1] if column.number <= len(pairs) else ("", "")
-        if kind == EXCLUDED and name != _digest(column.name):
+        if kind == EXCLUDED and (is_renamed or name != _digest(column.name)):
             return column.name
     return None
 
 
-def _why_rows_are_gone(old: TableState, new: TableState, table: Table, is_rewritten: bool, is_via_root: bool) -> str:
-    for oid, (attachment, _) in old.partitions.items():
-        if oid not in new.partitions or attachment not in (0, new.partitions[oid][0]):
+def _why_rows_are_gone(
+    old: TableState, new: TableState, table: Table, rewritten: list[tuple[Storage, Storage]], publication: Publication
+) -> str:
+    for oid, was in old.partitions.items():
+        if oid not in new.partitions or was.attachment not in (0, new.partitions[oid].attachment):
             return "a partition was detached or dropped"
-    if is_rewritten and is_via_root and table.entry.kind == "p":
+    if old.options not in (0, new.options):
+        return "the publication was altered, and may have left out operations"
+    is_partitioned, member = table.entry.kind == "p", table.entry.member
+    if rewritten and is_partitioned and publication.is_via_root:
         return "a partition was truncated or rewritten"  # such a publication does not send the TRUNCATE of a partition
+    may_be_unlogged = is_partitioned or member is None or member.is_by_ancestor or not member.is_listed
+    is_altered = any(not was.toast or was.toast != now.toast for was, now in rewritten)
+    if may_be_unlogged and is_altered and old.versions[1] == new.versions[1]:
+        return "it was rewritten, and may have been unlogged for a time"
     before, after = _pairs(old.columns), _pairs(new.columns)
     is_retyped = any(before[each.number - 1 : each.number] != [after[each.number - 1]] for each in table.key)
-    if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):
+    if is_retyped or (rewritten and old.versions[0] != new.versions[0]):
         return "a column of its primary key was altered"
     if any(column.labels for column in table.key) and _has_new_labels(old, table):
-        return "a value of an enum was renamed"
+        return "an enum or a composite type was altered"
     return ""
 
 
@@ -225,7 +262,7 @@ def _why_values_differ(old: TableState, new: TableState, table: Table, is_rewrit
         return "ALTER TABLE has rewritten its rows"
     if old.constraint != new.constraint:
         return "its primary key was made again"
-    return "a value of an enum was renamed" if _has_new_labels(old, table) else ""
+    return "an enum or a composite type was altered" if _has_new_labels(old, table) else ""
 
 
 def _has_new_labels(old: TableState, table: Table) -> bool:

@@ -44,17 +44,18 @@ def named_slot(connector: str) -> str:
 async def read_publication(session: Session, name: str, comment: str) -> Publication:
     """Describe a publication. ``comment`` is the one that this source gives its own."""
     found = await session.row(
-        "SELECT to_jsonb(p), obj_description(oid, 'pg_publication'), pg_has_role(pubowner, 'USAGE') "
+        "SELECT to_jsonb(p), obj_description(oid, 'pg_publication'), pg_has_role(pubowner, 'USAGE'), "
+        "xmin::text::int8 "
         "FROM pg_publication p WHERE pubname = %s",
         name,
     )
     is_18 = session.version >= 180_000
     if found is None:
         return Publication(name, is_ours=True, has_generated=is_18)
-    row, has, is_owned = found
+    row, has, is_owned, version = found
     is_ours = is_owned and has == comment
     omitted = tuple(operation for operation in OPERATIONS if not row[f"pub{operation}"])
-    return Publication(name, is_ours, True, has, row["pubviaroot"], row.get("pubgencols") == "s", omitted)
+    return Publication(name, is_ours, True, has, row["pubviaroot"], row.get("pubgencols") == "s", omitted, version)
 
 
 async def own_publication(session: Session, comment: str) -> str | None:

@@ -61,6 +61,10 @@ class Replication:
         self._flushed = None
         await self._session.aclose()
 
+    def abort(self) -> None:
+        """End the connection, also while ``receive`` waits, which fails then."""
+        self._session.abort()
+
     async def identify(self) -> Server:
         """Return which log this is."""
         system, timeline, flushed, _ = await self._session.row("IDENTIFY_SYSTEM")

@@ -18,6 +18,7 @@ class Publication(NamedTuple):
     is_via_root: bool = False
     has_generated: bool = False  # publish_generated_columns = stored
     omitted: tuple[str, ...] = ()  # operations that it does not publish
+    version: int = 0  # changes when its options are set
 
 
 class Partition(NamedTuple):
@@ -35,7 +36,6 @@ class Table(NamedTuple):
     partitions: tuple[Partition, ...]  # a table that is not partitioned is its own
     columns: tuple[Attribute, ...]  # those that records have
     excluded: frozenset[int]  # the numbers of the columns in ``exclude_columns``
-    is_required: bool  # named without a wildcard, or a child of such a table
 
     def __str__(self) -> str:
         return str(self.entry)
@@ -82,17 +82,24 @@ class Selection:
                 entry = left.pop(0)
                 if any(each.matches(entry.schema, entry.name) for each in self.excluded_tables):
                     continue
-                if pattern.is_literal or str(entry) not in found:
-                    found[str(entry)] = self.table(entry, children, pattern.is_literal)
+                if str(entry) not in found:
+                    found[str(entry)] = self.table(entry, catalog, children)
                 left += [child for child in children[entry.oid] if not child.is_partition]
         return found
 
-    def table(self, entry: CatalogTable, children: Mapping[int, list[CatalogTable]], is_required: bool = True) -> Table:
-        """Return one table with the columns that its records have."""
+    def table(
+        self, entry: CatalogTable, catalog: Mapping[int, CatalogTable], children: Mapping[int, list[CatalogTable]]
+    ) -> Table:
+        """Return one table with the columns that its records have. It inherits the exclusions of its parents."""
         key = () if entry.key is None else entry.key.columns
         listed = None if entry.member is None or entry.member.is_by_ancestor else entry.member.columns
+        lineage = [entry]
+        for each in lineage:
+            lineage += [catalog[parent] for parent, _ in each.parents if parent in catalog]
         excluded = frozenset(
-            each.number for each in entry.columns if self.excludes(entry.schema, entry.name, each.name)
+            column.number
+            for column in entry.columns
+            if any(self.excludes(each.schema, each.name, column.name) for each in lineage)
         )
         columns = tuple(
             column
@@ -101,11 +108,11 @@ class Selection:
             and (listed is None or column.number in listed)
             and (not column.generated or self.has_generated or column.number in key)
         )
-        return Table(entry, tuple(_partitions(entry, children, 0, True)), columns, excluded, is_required)
+        return Table(entry, tuple(_partitions(entry, children, 0, True)), columns, excluded)
 
     def one(self, catalog: Mapping[int, CatalogTable], oid: int) -> Table | None:
         """Return the table with this object id, if it exists."""
-        return self.table(catalog[oid], _children(catalog)) if oid in catalog else None
+        return self.table(catalog[oid], catalog, _children(catalog)) if oid in catalog else None
 
     def excludes(self, schema: str, table: str, column: str) -> bool:
         """Whether ``exclude_columns`` names a column."""

@@ -25,7 +25,7 @@ from .connection import OPTIONS, Blocked, Session, connected
 from .envelope import Envelope
 from .messages import position_of
 from .pieces import read_status
-from .position import Checkpoint, Origin, PositionCodec, checkpoint_of, origin_of, state_of
+from .position import Checkpoint, Origin, Policy, PositionCodec, checkpoint_of, origin_of, state_of
 from .replication import Replication
 from .row_changes import RowChange
 from .selection import Selection, Table
@@ -72,6 +72,8 @@ class PostgresSource(Source):
     """What happens if a migration changes existing rows: the table is copied again, or there is only a warning."""
     snapshots: dict[str, str] = {}  # noqa: RUF012
     """A label for each table, such as ``{orders = "2026-12-26"}``. A table is copied again when its label changes."""
+    snapshots_replace: bool = False
+    """Whether such a copy begins a generation, so that sinks also delete the rows that the table does not have."""
     timeout_s: float = 60.0
     """The source connects again if the server is silent for so many seconds."""
 
@@ -259,8 +261,7 @@ class PostgresSource(Source):
             output,
             origin.publication,
             self._comment,
-            partial(_label, labels),
-            self.migrations == "copy",
+            Policy(partial(_label, labels), self.snapshots_replace, self.migrations == "copy"),
         )
 
     # --- checks ------------------------------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ from .changes import Changes, Incomplete, Output, TableWriter
 from .connection import Blocked, Session
 from .messages import Relation
 from .pieces import Reader, Snapshot, TableChanged, read_status, watermark
-from .position import Checkpoint, PositionCodec, TableState, Verdict, reconcile, renamed_exclusion
+from .position import Checkpoint, Policy, PositionCodec, TableState, Verdict, reconcile, renamed_exclusion
 from .publication import RESET, publish, read_publication
 from .replication import Replication
 from .selection import Problem, Publication, Selection, Table, problem_of
@@ -72,8 +72,7 @@ class Context(NamedTuple):
     output: Output
     publication: str
     comment: str  # of the source's own publication
-    snapshots: Callable[[Table], str]
-    follows_migrations: bool
+    policy: Policy
 
     async def survey(self, publication: Publication | None = None) -> Survey:
         """Read the catalog."""
@@ -106,9 +105,8 @@ class Context(NamedTuple):
 
     def reconciled(self, survey: Survey, states: Mapping[str, TableState], now_us: int) -> dict[str, Verdict]:
         """Return the tables whose states differ from the catalog."""
-        options = {"is_via_root": survey.publication.is_via_root, "follows_migrations": self.follows_migrations}
         found = {
-            name: reconcile(states.get(name), table, self.snapshots(table), now_us, **options)
+            name: reconcile(states.get(name), table, survey.publication, self.policy, now_us)
             for name, table in survey.usable.items()
         }
         for name, state in states.items():
@@ -145,6 +143,7 @@ class Stream:
     async def items(self) -> AsyncGenerator[Items, None]:
         """Yield for ever."""
         changes = self._changes
+        watching = asyncio.create_task(self._watch_for_shutdown())
         try:
             await self._check()
             while True:
@@ -167,9 +166,20 @@ class Stream:
                 for item in self._progress(has_backlog=bool(received.messages) and not received.reached):
                     yield item
         finally:
-            if self._reading is not None:
-                self._reading.cancel()
-                await asyncio.gather(self._reading, return_exceptions=True)
+            tasks = [task for task in (watching, self._reading) if task is not None]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            self._replication.abort()
+
+    async def _watch_for_shutdown(self) -> None:
+        """End the replication once the server has ended the other connection.
+
+        A server that shuts down waits for its replication clients to confirm. That takes long if nothing can be stored.
+        """
+        while await self._session.is_alive():  # noqa: ASYNC110 - it takes a query to know
+            await asyncio.sleep(2 * CHECK_S)
+        self._replication.abort()
 
     async def _step(self, *, has_progress: bool) -> AsyncIterator[Items]:
         """Yield what was made, and do what is due at this place in the log."""
@@ -316,11 +326,15 @@ class Stream:
     def _learn(self, survey: Survey) -> None:
         """Note the newest definitions. Raises ConfigError."""
         changes, known = self._changes, {} if self._survey is None else self._survey.problems
-        for name, table in survey.tables.items():
-            if name in changes.states and (column := renamed_exclusion(changes.states[name], table)):
-                raise ConfigError(
-                    f"a column of {name} in exclude_columns was renamed to {column}.", hint="Exclude the new name."
-                )
+        by_oid = {table.entry.oid: table for table in survey.tables.values()}
+        for name, state in changes.states.items():
+            table = by_oid.get(state.oid)
+            if table is not None and (column := renamed_exclusion(state, table, is_renamed=str(table) != name)):
+                reason = f"a column of {name} in exclude_columns was renamed to {table}.{column}."
+                raise ConfigError(reason, hint="Exclude the new name.")
+        if self._survey is not None and survey.publication.omitted != self._survey.publication.omitted:
+            omitted = ", ".join(survey.publication.omitted) or "nothing"
+            log.warning("%s: the publication %s now leaves out %s.", self._name, survey.publication.name, omitted)
         for name, problem in survey.problems.items():
             if known.get(name) != problem:
                 log.error("%s cannot keep %s up to date: %s %s", self._name, name, problem.reason, problem.hint)
@@ -345,7 +359,7 @@ class Stream:
                 log.warning("%s replaces all rows of %s: %s.", self._name, name, reason)
                 writer = self._context.writer(migration.survey.tables[name], state)
                 changes.announce(writer, changes.committed, None, migration.time_us)
-            elif reason and self._context.follows_migrations:
+            elif reason and self._context.policy.follows_migrations:
                 log.warning("%s copies rows of %s again: %s.", self._name, name, reason)
             elif reason:
                 log.warning("%s does not copy %s again, so its topic may differ: %s.", self._name, name, reason)
