@@ -202,3 +202,43 @@ def test_wide_rows_are_read_in_small_pieces(file: str, column: str) -> None:
     reader = Reader(file, column)
     reader.after(OUTBOX + "INSERT INTO t (note) VALUES (zeroblob(600000)); " * 5)
     assert reader.sizes == [2, 2, 1]
+
+
+@pytest.mark.parametrize("column", ["", "id"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE t ADD state DEFAULT 'new'",
+        "ALTER TABLE t RENAME more TO other",
+        "CREATE TABLE x (id INTEGER PRIMARY KEY, note, more); INSERT INTO x SELECT * FROM t; DROP TABLE t;"
+        "ALTER TABLE x RENAME TO t",
+    ],
+)
+def test_a_migration_that_may_change_rows_repeats_them(file: str, column: str, change: str, caplog: Any) -> None:
+    reader = Reader(file, column)
+    reader.after(OUTBOX.replace("note", "note, more") + notes(*"abc") + notes("d"))
+    assert reader.after(change) == [*"abcd"]
+    assert "t is read again" in caplog.text
+    assert reader.after("") == []
+
+
+def test_a_recreated_table_with_autoincrement_is_read_again(file: str) -> None:
+    reader, create = Reader(file), OUTBOX.replace("KEY", "KEY AUTOINCREMENT")
+    reader.after(create + f"BEGIN; {notes(*map(str, range(100)))} COMMIT")
+    assert reader.after(f"DROP TABLE t; {create} INSERT INTO t VALUES (37, 'x'), (200, 'y')") == ["x", "y"]
+
+
+def test_another_column_reads_the_table_again(file: str) -> None:
+    reader = Reader(file)
+    reader.after(OUTBOX + notes(*"ab"))
+    for reader.column in ("id", "note", ""):
+        assert reader.after("") == ["a", "b"]
+
+
+@pytest.mark.parametrize(("key", "what"), [("NULL", "NULL"), ("'1'", "values of several types")])
+def test_keys_that_may_merge_are_logged(file: str, key: str, what: str, caplog: Any) -> None:
+    reader = Reader(file)
+    reader.after("CREATE TABLE t (k PRIMARY KEY, note); INSERT INTO t VALUES (1, 'a'), (1.5, 'b')")
+    assert "may merge" not in caplog.text
+    reader.after(f"INSERT INTO t VALUES ({key}, 'c')")
+    assert f"t.k has {what}, so" in caplog.text

@@ -141,6 +141,8 @@ class NewRows:
         is_changed = not is_reserved
         while self._anchors and not self._is_intact(self._anchors[-1]):
             is_changed |= self._value("count(*) > 0", f"{self._place} = ?", self._anchors.pop()[1])
+        if not self._anchors:  # AUTOINCREMENT begins again in a table that was dropped and created
+            is_changed |= self._value("count(*) > 0", f"{self._place} <= ?", last)
         if not is_changed:
             return last
         return self._anchors[-1][1] if self._anchors else None

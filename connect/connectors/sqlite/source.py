@@ -47,6 +47,7 @@ class SqliteSource(Source):
         """See Connector.open."""
         self._count_at_s: dict[str, float] = {}
         self._warned_s: dict[str, float] = {}
+        self._key_types: dict[tuple[str, str], set[type]] = {}
         with closing(open_database(self.file, writes=False)) as database:
             for table in self.tables:
                 self._place(database, table)
@@ -67,7 +68,14 @@ class SqliteSource(Source):
                     keys = primary_key(columns_of(database, unit))
                     headers = self._headers(database, unit, keys)
                     new = NewRows(database, unit, self._place(database, unit), self._warn)
-                    rows, after = (new.by_column if self.column else new.by_rowid)(position, counts=counts)
+                    definition = _definition(database, unit) | {"column": self.column}
+                    begin = position
+                    if why := _outdated(database, unit, position, definition):
+                        self._warn(f"{why}, so {unit} is read again from its first row")
+                        begin = {"rowid": None, "value": None, "seen": [], "anchors": [], "count": 0}
+                    rows, after = (new.by_column if self.column else new.by_rowid)(begin, counts=counts)
+                    after = after and after | definition
+                    self._check_keys(database, unit, keys, rows)
                 if counts and (took_s := time.monotonic() - began_s) > CHEAP_S:
                     self._count_at_s[unit] = began_s + took_s / COUNTING_SHARE
                 if not rows:
@@ -78,6 +86,19 @@ class SqliteSource(Source):
                 records[-1].position = position = after
                 counts = False
                 yield records
+
+    def _check_keys(self, database: sqlite3.Connection, table: str, keys: list[str], rows: list[Row]) -> None:
+        """Warn about keys that only SQLite tells apart: several NULLs, and values such as 1 and '1'."""
+        for name in keys if rows else ():
+            values = [row[name] for row in rows]
+            if (table, name) not in self._key_types:  # values are ordered by their types first
+                for end in ("min", "max"):
+                    values += database.execute(f"SELECT {end}({quoted(name)}) FROM {quoted(table)}").fetchone()
+            types = self._key_types.setdefault((table, name), set())
+            types.update(int if isinstance(value, float) else type(value) for value in values if value is not None)
+            if None in values or len(types) > 1:
+                what = "NULL" if None in values else "values of several types"
+                self._warn(f"the key column {table}.{name} has {what}, so a sink or compaction may merge its rows")
 
     def _place(self, database: sqlite3.Connection, table: str) -> str:
         """Return the expression that orders the rows of a table. Raises ConfigError."""
@@ -101,6 +122,29 @@ class SqliteSource(Source):
         if text not in self._warned_s:
             self._warned_s[text] = now_s
             log.warning("%s: %s", self.connector_name or self.file, text)
+
+
+def _definition(database: sqlite3.Connection, table: str) -> dict[str, Any]:
+    """Return what a position notes about its table. A table that replaces another has another root page."""
+    select = "SELECT rootpage FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
+    (page,) = database.execute(select, (table,)).fetchone() or (0,)
+    return {"page": page, "columns": list(columns_of(database, table))}
+
+
+def _outdated(database: sqlite3.Connection, table: str, position: Any, definition: dict[str, Any]) -> str:
+    """Return why the rows before a position must be read again, or nothing. Released positions note no definition."""
+    if position is None:
+        return ""
+    known = definition | (position if isinstance(position, dict) else {})
+    if ("value" in known) != bool(definition["column"]) or known["column"] != definition["column"]:
+        return "the setting column has changed"
+    if known["page"] != definition["page"]:
+        return "the table was replaced, or moved by VACUUM"
+    if known["columns"] != definition["columns"][: len(known["columns"])]:
+        return "a column was renamed or dropped"
+    select = "SELECT name FROM pragma_table_xinfo(?) WHERE upper(dflt_value) <> 'NULL' OR hidden > 1"
+    added = [name for (name,) in database.execute(select, (table,)) if name not in known["columns"]]
+    return f"the column {added[0]} was added with values" if added else ""
 
 
 def _blobs(row: Row) -> Headers:
