@@ -86,6 +86,7 @@ class Batch(Sequence[Record]):
 
     def __init__(self, records: Iterable[Record] = ()) -> None:
         self.read: Batch | None = None
+        self.origins: Sequence[Record] = ()  # for each record, the one of ``read`` from which it was made
         self._records: list[Record] | None = list(records)
         self._columns: Sequence[Columns] | None = None
 

@@ -54,7 +54,10 @@ def replace_field(part: Part, options: Options) -> Function:
             if name not in out and (not kept or name in kept)
         }
 
-    return part.changed(change)
+    transform = part.changed(change)
+    if part.name == "value":
+        vars(transform)["renames"] = renames  # see tasks/transforms.py
+    return transform
 
 
 def mask_field(part: Part, options: Options) -> Function:

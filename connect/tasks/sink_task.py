@@ -170,7 +170,7 @@ class SinkTask:
             except Exception as error:
                 raise Bad(origin, f"{type(error).__name__}: {error}") from error
         made = Batch(records)
-        made.read = part
+        made.read, made.origins = part, origins
         return made, origins
 
     async def _write_made(self, made: Batch) -> None:

@@ -1,17 +1,25 @@
 """Functions that change records on their way. Each returns the record, another, several, or None to drop it."""
 
+import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from copy import copy
-from functools import lru_cache
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 
 from ..model import Record
-from ..table_headers import KEY, NULLS, TABLE, header, parse_names, parse_table
+from ..table_headers import BLOBS, KEY, NULLS, TABLE, header, parse_names, parse_table
 from .encoding import encoded
 
+log = logging.getLogger("ottla.connect")
+
 Transform = Callable[[Record], Iterable[Record]]
+Fields = dict[str, msgspec.Raw]
+ENCODED_TYPES = ("bytea", "json", "jsonb")
+"""Without its type, a sink takes such a value for another one."""
+_FIELDS, _EXACT = msgspec.json.Decoder(Fields), msgspec.json.Decoder(float_hook=Decimal)
 
 
 def UNCHANGED(record: Record) -> Iterable[Record]:
@@ -20,50 +28,119 @@ def UNCHANGED(record: Record) -> Iterable[Record]:
 
 
 def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
-    """Return a function that applies all of these, one after the other."""
+    """Return a function that applies all of these, one after the other.
+
+    A function that always renames certain fields of the value may have their new names in the attribute ``renames``.
+    """
+    renames: dict[str, str] = {}
+    for step in (getattr(function, "renames", {}) for function in functions):
+        renames = step | {old: step.get(new, new) for old, new in renames.items()}
+    corrector = _HeaderCorrector(renames)
 
     def apply(record: Record) -> Iterable[Record]:
-        is_row = bool(record.headers) and any(name in (KEY, TABLE, NULLS) for name, _ in record.headers)
+        is_row = bool(record.headers) and any(name in (KEY, TABLE, NULLS, BLOBS) for name, _ in record.headers)
         before = (encoded(record.key), encoded(record.value)) if is_row else None
         records = [copy(record)]  # the original is still needed, and may come again
         for function in functions:
             records = [made for each in records for made in _listed(function(each))]
         if before is not None:
             for made in records:
-                _correct_headers(made, record, *before)
+                corrector.correct(made, record, *before)
         return records
 
     return apply if functions else UNCHANGED
 
 
-def _correct_headers(made: Record, origin: Record, key: bytes | None, value: bytes | None) -> None:
-    """Remove what the headers say about a key or value that was changed. Headers that a transform has set stay."""
-    new_value = encoded(made.value)
-    stale = ({KEY} if encoded(made.key) != key else set()) | ({TABLE, NULLS} if new_value != value else set())
-    if not stale:
-        return
-    headers = []
-    for name, text in made.headers:
-        if name not in stale or text != header(origin.headers, name):
-            headers.append((name, text))
-        elif name == TABLE:
-            headers.append((name, _without_types(text)))
-        elif name == NULLS and (nulls := _still_null(text, new_value)):
-            headers.append((name, msgspec.json.encode(nulls)))
-    made.headers = tuple(headers)
+class _HeaderCorrector:
+    """Lets the headers that describe a row follow its fields. Headers that a transform has set stay."""
+
+    def __init__(self, renames: dict[str, str]) -> None:
+        self._renames = renames
+        self._learned: dict[bytes | None, dict[str, str]] = {}  # the renames in earlier rows, by their ottla.table
+        self._warned: set[tuple[str, str]] = set()
+
+    def correct(self, made: Record, origin: Record, key: bytes | None, value: bytes | None) -> None:
+        """Correct the headers of a record. ``key`` and ``value`` are those before the transforms."""
+        new_value, has_key = encoded(made.value), encoded(made.key) == key
+        if has_key and new_value == value and value is not None:
+            return
+        given = {name: text for name in (KEY, TABLE, NULLS, BLOBS) if (text := header(origin.headers, name))}
+        new: dict[str, Any] = {}
+        if new_value != value or value is None:
+            new = self._described(made, origin.topic, given, _fields(value), _fields(new_value))
+        if not has_key:
+            new[KEY] = None
+        made.headers = tuple(
+            (name, msgspec.json.encode(new[name]) if is_stale else text)
+            for name, text in made.headers
+            if not (is_stale := name in new and text == given.get(name)) or new[name]
+        )
+
+    def _described(self, made: Record, topic: str, given: dict[str, bytes], old: Fields, new: Fields) -> dict[str, Any]:
+        """Return the new content of each header."""
+        key, nulls, blobs = (parse_names(given.get(name, b"[]")) for name in (KEY, NULLS, BLOBS))
+        table = parse_table(given[TABLE]) if TABLE in given else None
+        types = table.columns if table else {}
+        if made.value is None:  # it does not show what becomes of other columns
+            kept = {name: self._renames.get(name, name) for name in key}
+        else:
+            kept = self._unchanged(old, new, self._learned.setdefault(given.get(TABLE), {}))
+            absent = {name: self._renames.get(name, name) for name in key if name not in kept and name not in new}
+            kept |= {name: target for name, target in absent.items() if target not in new}  # sinks read the key
+        for name in (*nulls, *blobs, *(name for name, kind in types.items() if kind in ENCODED_TYPES)):
+            if name in old and name not in kept and (name in nulls or bytes(old[name]) != b"null"):
+                self._warn_if_present(topic, name, old, new)
+        columns = {  # NULL does not show whether other values of its column get another type
+            kept[name]: kind
+            for name, kind in types.items()
+            if name in kept and (name in nulls or bytes(new.get(kept[name], b"")) != b"null")
+        }
+        fields = made.value.items() if isinstance(made.value, dict) else ()
+        binary = [name for name, each in fields if isinstance(each, bytes)]
+        return {
+            KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
+            TABLE: table and msgspec.structs.replace(table, columns=columns),
+            NULLS: [kept[name] for name in nulls if name in kept],
+            BLOBS: list(dict.fromkeys([*(kept[name] for name in blobs if name in kept), *binary])),
+        }
+
+    def _unchanged(self, old: Fields, new: Fields, learned: dict[str, str]) -> dict[str, str]:
+        """Return the new name of each field whose value has stayed."""
+        kept: dict[str, str] = {}
+        for name, value in old.items():
+            for target in (self._renames.get(name), name, learned.get(name)):
+                if target is not None and target in new and _is_equal(value, new[target]):
+                    kept[name] = target
+                    break
+        gone = [name for name in old if name not in kept and name not in new]
+        added = [name for name in new if name not in old and name not in kept.values()] if gone else []
+        for name in gone:
+            targets = [each for each in added if _is_equal(old[name], new[each])]
+            if len(targets) == 1 and sum(_is_equal(old[name], old[each]) for each in gone) == 1:
+                kept[name] = learned[name] = targets[0]
+        return kept
+
+    def _warn_if_present(self, topic: str, name: str, old: Fields, new: Fields) -> None:
+        """Warn once about a field that has lost its type, unless it was removed."""
+        if (topic, name) in self._warned:
+            return
+        if self._renames.get(name, name) in new or any(_is_equal(old[name], new[each]) for each in new.keys() - old):
+            self._warned.add((topic, name))
+            log.warning("a transform changes or renames %s in %s, so sinks get it without its type", name, topic)
 
 
-@lru_cache(maxsize=1024)
-def _without_types(table: bytes) -> bytes:
-    return msgspec.json.encode(msgspec.structs.replace(parse_table(table), columns={}))
+def _fields(value: bytes | None) -> Fields:
+    with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        return _FIELDS.decode(value or b"{}")
+    return {}
 
 
-def _still_null(names: bytes | None, value: bytes | None) -> list[str]:
-    try:
-        row = msgspec.json.decode(value or b"", type=dict[str, msgspec.Raw])
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return []
-    return [name for name in parse_names(names or b"[]") if name in row and bytes(row[name]) == b"null"]
+def _is_equal(one: msgspec.Raw, other: msgspec.Raw) -> bool:
+    """Whether two JSON values are equal, however they are written."""
+    if one == other:
+        return True
+    first, second = _EXACT.decode(one), _EXACT.decode(other)
+    return bool(first == second) and isinstance(first, bool) == isinstance(second, bool)
 
 
 def _listed(result: Any) -> Iterable[Record]:

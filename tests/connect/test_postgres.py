@@ -216,7 +216,7 @@ async def test_a_killed_sink_leaves_the_right_rows(url: str, database: Any) -> N
 
     async def read() -> list[Any]:
         rows = await (await database.execute("SELECT id, name, age FROM people ORDER BY id")).fetchall()
-        await database.execute("TRUNCATE people, ottla_connect_offsets")
+        await database.execute("DELETE FROM people; DELETE FROM ottla_connect_offsets")
         return rows
 
     records = [
@@ -226,7 +226,8 @@ async def test_a_killed_sink_leaves_the_right_rows(url: str, database: Any) -> N
         Record("people", None, "2"),
         Record("people", {"id": 3, "name": "Cid"}, "3"),
     ]
-    rows = await check_sink(lambda: configured(PostgresSink, {"url": url, "table": "people"}), records, read, batch=2)
+    settings = {"url": url, "table": "people"}
+    rows = await check_sink(lambda: configured(PostgresSink, settings), records, read, batch=2, every=3)
     assert rows == [(1, "Anna", 30), (3, "Cid", None)]
 
 

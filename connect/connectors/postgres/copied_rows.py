@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import msgspec
 import psycopg
 
-from ..tables.column_types import JSONS, TIMES, can_round, holds, parse_type
+from ..tables.column_types import JSONS, TIMES, WITHOUT_ZONE, can_round, holds, is_rounded, parse_type
 from ..tables.destination import Column, Name, Table, quoted
-from ..tables.records import Run, Shape, decode_row
+from ..tables.records import Run, Shape, decode_row, spelling, text_of
 
 AT_ONCE = 1_000
 """The server inserts so many rows while the next ones are prepared."""
@@ -79,6 +79,8 @@ class CopiedRows:
         is_changed_twice = len(set(keys)) < len(keys) != keys.count(None)
         if (gone or is_changed_twice) and None in keys:
             return None
+        if gone and shape.table is None and len(set(map(spelling, keys))) < len(set(keys)):
+            return None
         if not values:
             return Rows(gone, [], ())
         try:
@@ -94,7 +96,7 @@ class CopiedRows:
                 values = _present(list(dict(zip(keys, given, strict=True)).values()))
         except (msgspec.MsgspecError, ValueError):
             return None
-        return Rows(gone, values, fields, bool(shape.types))
+        return Rows(gone, values, fields, shape.types.keys() >= set(fields))
 
     async def insert(self, table: Table, rows: Rows, into: str = "") -> None:
         """Insert rows. Raises Unusual, and UniqueViolation if one exists already."""
@@ -170,10 +172,14 @@ def _rounded(declared: str) -> re.Pattern[bytes] | None:
     kind = parse_type(declared)
     if kind is not None and kind.name == "date":
         return re.compile(b":")
+    if kind is not None and kind.name in ("real", "double precision"):
+        return re.compile(rb"[0-9.]{%d}" % (7 if kind.name == "real" else 16))
+    offset = rb":[0-9.]+ ?[+-][0:]*[1-9]" if kind is not None and kind.name in WITHOUT_ZONE else b""
     if kind is None or kind.size is None or kind.name not in ("numeric", *TIMES):
-        return None
+        return re.compile(offset) if offset else None
     digits = kind.scale if kind.name == "numeric" else kind.size
-    return re.compile(rb"\.[0-9]{%d}0*[1-9]|[eE]" % digits if digits >= 0 else rb"[1-9]")
+    fraction = rb"\.[0-9]{%d}0*[1-9]|[eE]" % digits if digits >= 0 else rb"[1-9]"
+    return re.compile(fraction + b"|" + offset if offset else fraction)
 
 
 def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> bytes:
@@ -182,7 +188,9 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
         rows = list(map(msgspec.structs.astuple, map(_decoder(tuple(column.name for column in columns)), values)))
         for place, column in enumerate(() if is_typed else columns):
             if (pattern := _rounded(column.type)) and pattern.search(b",".join([row[place] for row in rows])):
-                raise Unusual
+                kind = parse_type(column.type)
+                if kind is None or any(is_rounded(text_of(row[place]), kind) for row in rows):
+                    raise Unusual
         lines = _joined(rows)
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):
             lines = _joined(map(_cell, row, are_jsonb) for row in rows)

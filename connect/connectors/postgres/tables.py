@@ -5,7 +5,7 @@ the columns. Assigning them to the columns then checks lengths and domains, wher
 """
 
 import hashlib
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence, Set
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
@@ -34,7 +34,7 @@ NAME_BYTES = 63
 ROWS = "\0"
 """Stands for the argument of a statement. No name has this character, whereas one may have ``%s``."""
 TABLE = """
-    SELECT c.oid::bigint, EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid),
+    SELECT c.oid::bigint, EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid), row_security_active(c.oid),
         (SELECT json_agg(json_build_array(i.indisprimary, i.indimmediate AND i.indisvalid AND i.indpred IS NULL
             AND i.indexprs IS NULL, (i.indkey::int2[])[:i.indnkeyatts - 1]))
          FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique),
@@ -142,7 +142,7 @@ class PostgresTables:
         found = await self.query(TABLE, qualified(name))
         if not found:
             return None
-        oid, is_referenced, indexes, attributes = found[0]
+        oid, is_referenced, has_row_security, indexes, attributes = found[0]
         names = {number: column for number, column, *_ in attributes or ()}
         unique = {number for _, _, numbers in indexes or () for number in numbers}
         columns = {
@@ -151,7 +151,8 @@ class PostgresTables:
         }
         key = next((numbers for is_primary, _, numbers in indexes or () if is_primary), ())
         arbiters = [frozenset(map(names.__getitem__, numbers)) for _, is_plain, numbers in indexes or () if is_plain]
-        return Table(name, oid, columns, tuple(names[number] for number in key), arbiters, is_referenced)
+        primary_key = tuple(names[number] for number in key)
+        return Table(name, oid, columns, primary_key, arbiters, is_referenced, has_row_security=has_row_security)
 
     def column_type(self, declared: str, dialect: str) -> str | None:
         """See Database.column_type."""
@@ -185,8 +186,8 @@ class PostgresTables:
         kind, source = parse_type(column.type), parse_type(declared)
         if kind is None or not can_round(kind) or (source is not None and not is_sqlite and holds(kind, source)):
             return bytes
-        if not shape.types and (kind.name in ("real", "double precision") or kind.name.startswith("character")):
-            return bytes  # floating point is approximate, and a text that is too long is refused
+        if not declared and kind.name.startswith("character"):
+            return bytes  # a text that is too long is refused
 
         def checked(value: msgspec.Raw) -> bytes:
             if bytes(value) != b"null" and is_rounded(text_of(value), kind):
@@ -238,6 +239,8 @@ class PostgresTables:
     async def delete_all(self, table: Table) -> None:
         """See Database.delete_all. TRUNCATE would need another right, block readers, and fail for a foreign key."""
         await self._run(f"DELETE FROM {qualified(table.name)}", of_rows=True)
+        if table.has_row_security and not await self.is_empty(table):
+            raise _no_policy(table, "DELETE")
 
     async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
         """See Database.keys."""
@@ -247,6 +250,14 @@ class PostgresTables:
         """See Database.delete."""
         rows = _Rows(table, [change.key for change in changes])
         await self._run(f"DELETE FROM {rows.target} USING {rows.source} WHERE {rows.match(changes[0])}", rows.json())
+        await self._check_policy(rows, rows.match(changes[0]), "DELETE")
+
+    async def _check_policy(self, rows: "_Rows", condition: str, command: str, done: Set[int] = frozenset()) -> None:
+        """Raise TableError if row-level security has let a command skip rows. ``done`` numbers the other rows."""
+        if rows.table.has_row_security:
+            visible = await self._run(f"SELECT r.n FROM {rows.target}, {rows.source} WHERE {condition}", rows.json())
+            if any(number not in done for (number,) in visible):
+                raise _no_policy(rows.table, command)
 
     async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
         """See Database.write."""
@@ -284,7 +295,9 @@ class PostgresTables:
             statement = f"UPDATE {rows.target} SET {updates} FROM {rows.source} WHERE {rows.match(first)} RETURNING r.n"
         else:
             statement = f"SELECT r.n FROM {rows.target}, {rows.source} WHERE {rows.match(first)}"
-        return {number for (number,) in await self._run(statement, rows.json())}
+        found = {number for (number,) in await self._run(statement, rows.json())}
+        await self._check_policy(rows, rows.match(first), "UPDATE", found)
+        return found
 
     async def _insert(self, table: Table, cells: list[Cells]) -> None:
         rows = _Rows(table, cells)
@@ -293,7 +306,9 @@ class PostgresTables:
     async def _removed(self, rows: "_Rows", condition: str) -> list[Cells]:
         names = [column.name for column in rows.table.columns.values() if not column.is_generated]
         statement = f"DELETE FROM {rows.target} USING {rows.source} WHERE {condition} RETURNING r.n, {_texts(names)}"
-        return rows.by_number(names, await self._run(statement, rows.json()))
+        found = await self._run(statement, rows.json())
+        await self._check_policy(rows, condition, "DELETE")
+        return rows.by_number(names, found)
 
     async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
         """See Database.vacate. Rows to which others refer are not deleted, since that could cascade."""
@@ -376,6 +391,11 @@ class _Rows:
         """Return for each row the texts that a statement has returned after its number, or nothing."""
         cells = {number: dict(zip(names, map(msgspec.json.encode, texts), strict=True)) for number, *texts in found}
         return [dict(cells.get(number, {})) for number in range(len(self.cells))]
+
+
+def _no_policy(table: Table, command: str) -> TableError:
+    hint = f"Create a policy for {command}, or give the user of url BYPASSRLS."
+    return TableError(f"row-level security lets {command} skip rows of {table.name}.", hint=hint)
 
 
 def _texts(names: Sequence[str]) -> str:

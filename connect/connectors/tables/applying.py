@@ -11,6 +11,7 @@ import msgspec
 
 from .changes import grouped
 from .destination import Change, ConflictError, Database, RefusedError, Table
+from .records import spelling
 
 ROUNDS = 8
 """So many passes are made over conflicting changes in one transaction."""
@@ -24,10 +25,13 @@ class ChangeError(Exception):
 
 
 class Applier:
-    """Applies the changes of one table. ``absent`` collects the partial changes whose rows do not exist."""
+    """Applies the changes of one table. ``absent`` collects the partial changes whose rows do not exist.
 
-    def __init__(self, database: Database, table: Table) -> None:
-        self._database, self._table = database, table
+    With ``has_spellings`` several changes may belong to one row, whose key they write in different ways.
+    """
+
+    def __init__(self, database: Database, table: Table, *, has_spellings: bool = False) -> None:
+        self._database, self._table, self._has_spellings = database, table, has_spellings
         self.absent: set[str] = set()
 
     async def apply(self, changes: dict[str, Change]) -> dict[str, Change]:
@@ -43,7 +47,7 @@ class Applier:
 
     async def _halving(self, changes: dict[str, Change]) -> dict[str, Change]:
         left: dict[str, Change] = {}
-        parts = [list(changes)] if changes else []
+        parts = _in_order(changes)[::-1] if self._has_spellings else [list(changes)] if changes else []
         while parts:
             part = parts.pop()
             try:
@@ -102,6 +106,20 @@ class Applier:
                     is_obsolete=change.is_obsolete and not is_whole,
                 )
         return {identity: restored[id(change)] for identity, change in changes.items()}
+
+
+def _in_order(changes: dict[str, Change]) -> list[list[str]]:
+    """Split changes where a key may come again, because the changes of one part are applied in any order."""
+    parts: list[list[str]] = []
+    seen: set[object] = set()
+    for identity, change in changes.items():
+        key = tuple(map(spelling, change.key.values())) or identity
+        if not parts or key in seen:
+            parts.append([])
+            seen.clear()
+        seen.add(key)
+        parts[-1].append(identity)
+    return parts
 
 
 def _statement(change: Change) -> object:

@@ -45,6 +45,8 @@ class Decoder:
         self.adds_columns = self.is_transformed = False
         matched = {column.name: name for name in keying.names if (column := table.column(name))}
         self._key = {name: matched[name] for name in table.columns if name in matched}  # the field of each column
+        identities = (name for name in self._key if table.columns[name].is_identity)
+        self._rowid = next(identities, None) if database.dialect == "sqlite" else None
         self._is_exact = shape.dialect == "postgresql" and any(table.columns[name].is_ambiguous for name in self._key)
         self._is_mistyped = any(
             (column := table.column(name)) and column.type != database.column_type(declared, shape.dialect)
@@ -75,9 +77,11 @@ class Decoder:
                 cells[column.name] = convert(value)
             except RoundedError as error:
                 why = f"{self._table.name}.{column.name} is of the type {column.type}, which rounds or cuts values"
-                if self._shape.types:
+                if name in self._shape.types:
                     hint = "Change the column's type, or set add_columns = true."
                     raise TableError(f"{why} such as {text_of(value):.60}.", hint=hint) from None
+                if column.name in self._key:  # it could become the key of another row
+                    raise ValueError(f"{why} such as the key {text_of(value):.60}") from None
                 self._warn(why)
                 cells[column.name] = error.cell
         if missing:
@@ -86,7 +90,8 @@ class Decoder:
 
     def _identity(self, key: Row) -> str:
         if self._shape.dialect == "sqlite":  # where 1 and "1" are different keys
-            return msgspec.json.encode(list(key.values())).decode()
+            blobs = self._shape.blobs
+            return msgspec.json.encode([[value] if name in blobs else value for name, value in key.items()]).decode()
         return msgspec.json.encode([text_of(value) for value in key.values()]).decode()
 
     def _layout(self, row: Row) -> tuple[tuple[str, ...], dict[str, str]]:
@@ -113,6 +118,10 @@ class Decoder:
             row = self._key_row(key) | row
             lacks, key_fields = self._layout(row)
         cells = self._cells(row)
+        if self._rowid is not None and cells.get(self._rowid) is None:  # SQLite would generate it
+            if key is not None:
+                raise ValueError(f"the value does not have {self._rowid}")
+            key_fields = {}
         shape = self._shape
         change = Change(
             {}, cells, False, lacks, shape.is_obsolete, bool(shape.types), self._is_exact, self._is_mistyped
@@ -121,9 +130,11 @@ class Decoder:
             absent = [name for name in self._key if name not in key_fields]
             if not cells or not all(self._table.columns[name].has_default for name in absent):
                 raise ValueError(f"the value does not have {', '.join(absent)}")
+            if key is not None:
+                self._warn(f"records with a key lack {', '.join(absent)}, so each is a new row of {self._table.name}")
             return None, change
         change.key = {name: cells[name] for name in key_fields}
-        return self._identity({name: row[field] for name, field in key_fields.items()}), change
+        return self._identity({field: row[field] for field in key_fields.values()}), change
 
     def tombstone(self, key: bytes | None) -> tuple[str, Change]:
         """Return the identity of the row that a tombstone deletes, and its change."""
@@ -196,7 +207,7 @@ class Changes:
                 raise RecordError(records, index, str(error)) from None
             identity = identity or f"{records.topic}:{records.partition}:{records.offsets[index]}:{len(self.by_row)}"
             self._rows[records.topic, key] = identity
-            earlier = self.by_row.get(identity)
+            earlier = self.by_row.pop(identity, None)  # changes are in the order of their last records
             self.by_row[identity] = change if earlier is None else _merged(earlier, change)
             self.origins[identity] = records, index
 
@@ -208,6 +219,7 @@ class Changes:
             identity, change = written, Change(earlier.key, None, True, is_typed=True, is_exact=earlier.is_exact)
         else:
             identity, change = decoder.tombstone(key)
+        self.by_row.pop(identity, None)
         self.by_row[identity] = change
         self.origins[identity] = records, index
 

@@ -33,6 +33,8 @@ _UNIT = "(?:year|month|day|hour|minute|second)"
 _INTERVAL = re.compile(rf"interval {_UNIT}(?: to {_UNIT})?")
 _TYPE = re.compile(r'([a-z0-9_ "]+)(?:\(([0-9]{1,8})(?:,(-?[0-9]{1,4}))?\))?( with(?:out)? time zone)?((?:\[\])*)')
 _FRACTION = re.compile(r"\.([0-9]*[1-9])")
+WITHOUT_ZONE = (TIMESTAMP, "time without time zone")
+_OFFSET = re.compile(r":[0-9.]+ ?[+-][0:]*[1-9]")
 _TIME_OF_DAY = re.compile(r"[T ](?!00:00:00(?![.0-9]))[0-9]{2}:")
 
 
@@ -109,7 +111,7 @@ def widened(present: str, wanted: str) -> str | None:
 
 def can_round(column: ColumnType) -> bool:
     """Whether PostgreSQL rounds or cuts some values for such a column, instead of refusing them."""
-    return column.size is not None or column.name in (*FLOATS, "date")
+    return column.size is not None or column.name in (*FLOATS, *WITHOUT_ZONE, "date")
 
 
 def is_rounded(text: str, column: ColumnType) -> bool:
@@ -122,6 +124,8 @@ def is_rounded(text: str, column: ColumnType) -> bool:
         return column.size is not None and len(text) > column.size
     if column.name == "date":
         return _TIME_OF_DAY.search(text) is not None
+    if column.name in WITHOUT_ZONE and _OFFSET.search(text):
+        return True
     if column.name in TIMES:
         fraction = _FRACTION.search(text)
         return column.size is not None and fraction is not None and len(fraction[1]) > column.size

@@ -77,6 +77,7 @@ class Table:
     arbiters: list[frozenset[str]] = field(default_factory=list)  # the sets of columns that ON CONFLICT may name
     is_referenced: bool = False  # by a foreign key
     ignores_case: bool = False
+    has_row_security: bool = False  # whether policies apply to the sink's user
 
     def column(self, name: str) -> Column | None:
         """Return the column that a field of this name is written to."""

@@ -35,6 +35,11 @@ class Shape(NamedTuple):
         return self.table.columns if self.table else {}
 
     @property
+    def origin(self) -> tuple[str, ...]:
+        """The source, schema and table. Empty if they are not known."""
+        return (self.table.source, self.table.schema, self.table.table) if self.table else ()
+
+    @property
     def dialect(self) -> str:
         """The source's dialect. Empty if it is not known."""
         return self.table.dialect if self.table else ""
@@ -45,6 +50,11 @@ class Run(NamedTuple):
 
     shape: Shape
     records: Columns
+
+    @property
+    def has_only_keys(self) -> bool:
+        """Whether these are tombstones that declare no other columns than the key's, as those behind a transform."""
+        return self.shape.types.keys() <= set(self.shape.key) and not any(self.records.values)
 
 
 class RecordError(Exception):
@@ -142,6 +152,14 @@ def key_value(text: str, declared: str) -> msgspec.Raw:
         if name == TIMESTAMPTZ and len(text) > 10 and text[-3] in "+-":
             text += ":00"
     return msgspec.Raw(msgspec.json.encode(text))
+
+
+def spelling(part: object) -> object:
+    """Return the same for parts of keys that may be one value, such as a UUID in upper and in lower case."""
+    if not isinstance(part, bytes | str):
+        return part
+    text = (part if isinstance(part, str) else part.decode(errors="replace")).strip('" {}').lower()
+    return text.replace("-", "") if len(text) > 32 else text.lstrip("+0")
 
 
 def named_key(key: bytes | None) -> Row:

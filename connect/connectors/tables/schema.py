@@ -120,12 +120,17 @@ def _check_name(run: Run, name: str) -> None:
 def definition(
     database: Database, name: Name, runs: Sequence[Run], key_columns: Sequence[str]
 ) -> tuple[dict[str, str], Sequence[str]] | None:
-    """Return the columns and the primary key of a new table, or None if only untyped tombstones have come."""
-    typed = [run for run in runs if run.shape.types]
+    """Return the columns and the primary key of a new table, or None if the records do not show its columns."""
+    typed = [run for run in runs if run.shape.types and not run.has_only_keys]
     if typed:
         run = max(typed, key=lambda each: each.shape.table.generation if each.shape.table else 0)
         types = {column: declared_type(database, run, column) for column in run.shape.types}
-        key, index = key_columns or run.shape.key, 0
+        key = key_columns or run.shape.key
+        index = next((n for n, value in enumerate(run.records.values) if value is not None), 0)
+        for field, value in row_at(run.records, index).items() if run.records.values[index] else ():
+            if field not in types and bytes(value) != b"null":  # a transform has added or changed it
+                _check_name(run, field)
+                types[field] = database.inferred_type(bytes(value), is_key=field in key)
     else:
         rows = ((run, n) for run in runs for n, value in enumerate(run.records.values) if value is not None)
         if (first := next(rows, None)) is None:

@@ -44,6 +44,7 @@ class Fact(IntEnum):
     TRUNCATED_MS = -4  # topic: the timestamp of the record that brought the last truncated generation
     KEY = -5  # topic, and the columns of its keys in their order: a counter, which is highest for the present ones
     PENDING = -6  # nothing: the number of pending changes
+    ORIGIN = -7  # source, schema, table, topic: 1 if the topic has had records of this origin
 
 
 def _listed(*parts: str) -> str:

@@ -19,6 +19,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Literal
 
+import msgspec
+
 from ottla.client import ConfigError
 
 from ...connector import Sink
@@ -50,6 +52,9 @@ PLACEHOLDER = re.compile(r"\{(topic|schema|table)\}")
 REPORT_S = 60.0
 SAMPLES = 200
 """So many records of a run are compared with their keys, to find the order of the key's columns."""
+
+Routes = dict[tuple[str, int, int], set[str]]
+"""The topics from which transformed records were read, by their new topic, partition and offset."""
 
 
 class TableSink(Sink):
@@ -149,7 +154,10 @@ class Writer:
             for records in batch.columns:
                 for run in runs_of(records):
                     tables.setdefault(self._name(run), []).append(run)
-            await self._commit(tables, batch.ends, is_transformed=batch.read is not None)
+            routes: Routes = {}
+            for made, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
+                routes.setdefault((made.topic, made.partition or 0, made.offset or 0), set()).add(read.topic)
+            await self._commit(tables, batch.ends, routes)
         except RecordError as error:
             record = next(each for each in batch if (each.topic, each.partition or 0, each.offset or 0) == error.place)
             raise Bad(record, str(error)) from error
@@ -159,12 +167,12 @@ class Writer:
     async def retry_pending(self) -> None:
         """Apply the pending changes whose conflicts other programs have resolved."""
         for name in list(self.pending):
-            await self._commit({name: []}, {}, is_transformed=False)
+            await self._commit({name: []}, {}, {})
 
-    async def _commit(self, tables: Mapping[Name, list[Run]], ends: Mapping[Place, int], is_transformed: bool) -> None:
+    async def _commit(self, tables: Mapping[Name, list[Run]], ends: Mapping[Place, int], routes: Routes) -> None:
         is_exclusive = any(self._canonical(name) in self.pending for name in tables)
         while True:
-            writes = [_TableWrite(self, name, is_exclusive, is_transformed) for name in sorted(tables)]
+            writes = [_TableWrite(self, name, is_exclusive, routes) for name in sorted(tables)]
             try:
                 async with self.database.transaction():
                     for each in writes:
@@ -227,9 +235,9 @@ def no_table(name: Name) -> TableError:
 class _TableWrite:
     """The work of one transaction on one table."""
 
-    def __init__(self, writer: Writer, name: Name, is_exclusive: bool, is_transformed: bool) -> None:
+    def __init__(self, writer: Writer, name: Name, is_exclusive: bool, routes: Routes) -> None:
         self._writer, self._database, self._sink = writer, writer.database, writer.sink
-        self._is_exclusive, self._is_transformed = is_exclusive, is_transformed
+        self._is_exclusive, self._routes = is_exclusive, routes
         self._is_new = False  # whether a generation begins
         self.name = name
         self.lines: list[str] = []
@@ -242,6 +250,13 @@ class _TableWrite:
         if line:
             self.lines.append(line)
 
+    def _topics(self, *runs: Run) -> set[str]:
+        """Return the topics from which records were read. Positions have these names, also behind a router."""
+        if not self._routes:
+            return {run.records.topic for run in runs}
+        places = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
+        return {topic for place in places for topic in self._routes[place]}
+
     async def run(self, runs: list[Run]) -> None:
         """Write records, and the pending changes."""
         self._facts = facts = await self._writer.facts(self.name)
@@ -249,6 +264,8 @@ class _TableWrite:
         runs = self._rows(runs, table)
         table = await self._table(runs, table)
         if table is None:
+            advance_generations(facts, runs)
+            await self._store_facts()
             return
         self._schema = Schema(self._database, table, may_alter=self._sink.add_columns, altering=self._exclusively)
         pending = Pending(self._database, facts)
@@ -257,15 +274,30 @@ class _TableWrite:
         self.left = await pending.load()
         runs = await self._current(runs)
         for _, same_key in groupby(runs, lambda run: run.shape.key):
-            await self._write(list(same_key))
+            await self._write([self._with_known_key(run) for run in same_key])
         if self.left and not runs:
             await self._apply(Changes(self.left))
         if self.left:
             self._exclusively()
         await pending.store(self.left)
-        if facts.changed:
+        await self._store_facts()
+
+    async def _store_facts(self) -> None:
+        if self._facts.changed:
             self._exclusively()
-            await facts.store(self._database)
+            await self._facts.store(self._database)
+
+    def _with_known_key(self, run: Run) -> Run:
+        """Give transformed tombstones the key columns of earlier rows, since they do not show a function's renames."""
+        shape, table = run.shape, self._schema.table
+        if shape.table is None or not run.has_only_keys or all(map(table.column, shape.key)):
+            return run
+        known = self._facts.key(run.records.topic)
+        if len(known) != len(shape.key) or not (self._routes or shape.types):
+            return run
+        pairs = () if shape.is_truncate else zip(shape.key, known, strict=True)
+        types = {new: shape.types[old] for old, new in pairs if old in shape.types}
+        return Run(shape._replace(key=known, table=msgspec.structs.replace(shape.table, columns=types)), run.records)
 
     def _rows(self, runs: list[Run], table: Table | None) -> list[Run]:
         """Return the records in the row format."""
@@ -281,7 +313,7 @@ class _TableWrite:
 
     async def _table(self, runs: Sequence[Run], table: Table | None) -> Table | None:
         """Return the table, which is created if needed. None if there is none, and nothing to write."""
-        for topic in {run.records.topic for run in runs}:
+        for topic in self._topics(*runs):
             if self._writer.is_replaced(self._facts, topic, table):
                 hint = f"The sink restarts, and writes {topic} again from its beginning."
                 raise TableError(f"{self.name} was dropped after the sink had written to it.", hint=hint)
@@ -301,9 +333,12 @@ class _TableWrite:
         """Begin new generations, and return the records that are still to be written."""
         facts, table = self._facts, self._schema.table
         earlier = {about[0] for about in facts.all(Fact.TABLE_ID)}
-        for topic in {run.records.topic for run in runs}:
+        for topic in self._topics(*runs):
             facts.put(Fact.TABLE_ID, (topic, *self._writer.positions.owner), table.id)
             facts.put(Fact.OFFSETS_ID, (topic, *self._writer.positions.owner), self._writer.offsets_id)
+        for run in runs:
+            for topic in self._topics(run) if run.shape.table else ():
+                facts.put(Fact.ORIGIN, (*run.shape.origin, topic), 1)
         for run in advance_generations(facts, runs):
             await self._truncate(run, earlier)
         kept: list[Run] = []
@@ -328,11 +363,12 @@ class _TableWrite:
         if not self.left and await self._database.is_empty(table):
             return
         topics = earlier | await self._writer.positions.released_topics(self._database)
-        if topics and topic not in topics:  # all rows are those of other topics
+        own = {about[3] for about in self._facts.all(Fact.ORIGIN) if about[:3] == run.shape.origin}
+        if topics and not topics & own:  # all rows are those of other origins
             return
         known = self._facts.all(Fact.GENERATION)
-        if len(topics) > 1 or len(known) > 1:
-            others = sorted(topics) if len(topics) > 1 else sorted("/".join(origin) for origin in known)
+        if topics - own or len(known) > 1:
+            others = sorted(topics) if topics - own else sorted("/".join(origin) for origin in known)
             raise TableError(
                 f"the source of {topic} was truncated, but {self.name} has rows of {' and '.join(others)}.",
                 hint='Set truncate = "skip", or give each of them its own table.',
@@ -362,7 +398,7 @@ class _TableWrite:
         changes = Changes(self.left)
         for run in runs:
             await self._decode(run, keyings[run.records.topic], changes, is_empty)
-        await self._apply(changes)
+        await self._apply(changes, has_spellings=any(run.shape.table is None for run in runs))
 
     async def _is_empty(self) -> bool:
         return await self._database.is_empty(self._schema.table)
@@ -391,7 +427,7 @@ class _TableWrite:
 
     def _decoder(self, run: Run, keying: Keying) -> Decoder:
         decoder = Decoder(self._database, self._schema.table, run.shape, keying, self._writer.warn)
-        decoder.adds_columns, decoder.is_transformed = self._sink.add_columns, self._is_transformed
+        decoder.adds_columns, decoder.is_transformed = self._sink.add_columns, bool(self._routes)
         return decoder
 
     async def _copy(self, runs: Sequence[Run], keyings: Mapping[str, Keying]) -> bool:
@@ -420,9 +456,9 @@ class _TableWrite:
                     "order of the columns in the source's table.",
                 ) from None
 
-    async def _apply(self, changes: Changes) -> None:
+    async def _apply(self, changes: Changes, *, has_spellings: bool = False) -> None:
         while True:
-            applier = Applier(self._database, self._schema.table)
+            applier = Applier(self._database, self._schema.table, has_spellings=has_spellings)
             try:
                 async with self._database.transaction():
                     self.left = await applier.apply(changes.by_row)
