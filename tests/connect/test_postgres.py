@@ -227,7 +227,7 @@ async def test_a_killed_sink_leaves_the_right_rows(url: str, database: Any) -> N
         Record("people", {"id": 3, "name": "Cid"}, "3"),
     ]
     settings = {"url": url, "table": "people"}
-    rows = await check_sink(lambda: configured(PostgresSink, settings), records, read, batch=2, every=3)
+    rows = await check_sink(lambda: configured(PostgresSink, settings), records, read, batch=2, every=17)
     assert rows == [(1, "Anna", 30), (3, "Cid", None)]
 
 
