@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from ottla.client import Client
 
-from .model import Batch, Items
+from .model import Batch, Items, Record
 
 
 class Connector:
@@ -87,6 +87,17 @@ class Sink(Connector):
     """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
+    only_appends = False
+    """Whether no record ever replaces an earlier one in the destination."""
+    merges_partitions = True
+    """Whether transforms may route several partitions into one. Otherwise that stops the sink."""
+
+    def identity_fields(self, record: Record) -> Sequence[str] | None:
+        """Return the fields of the value by which a record replaces earlier ones, or None if they are not known.
+
+        With no fields, the key decides. A retry of a dead letter uses them to find newer records. It must not block.
+        """
+        return ()
 
     async def write(self, batch: Batch) -> Mapping[tuple[str, int], int] | None:
         """Store all records. If it raises an error, they come again.

@@ -3,20 +3,28 @@
 A retry appends a record, so it would undo every newer record of the same key. Therefore the topic is read first. The
 letter of a sink names the offset of its record, and newer records come after that. The record of a source's letter was
 never written, so timestamps decide. A letter is skipped if it is superseded, or if that cannot be ruled out.
+
+A sink may identify a row by fields of the value. Its letter then names them, and they are compared like keys. A letter
+of a source may precede its transforms or its schema. These are applied first.
 """
 
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConsumerRecord, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
 
-from .model import Headers
+from .configuration import Configured
+from .model import Headers, Record
 from .table_headers import TABLE, TableHeader, header, parse_table
-from .tasks.dead_letters import OWN_TIME, PREFIX, SIZE, dead_letters_of
+from .tasks.dead_letters import IDENTITY, OWN_TIME, PENDING, PREFIX, SIZE, TYPES, dead_letters_of
+from .tasks.encoding import encoded, field_values
+from .tasks.schemas import NoSchema, SchemaForm
+from .tasks.transforms import chain
 
 Stored = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
@@ -30,6 +38,9 @@ CUT = "the value had been cut for its size"
 NO_TOPIC = "the letter names no topic"
 NO_HISTORY = "records since then were deleted from the topic, and one of them may have been newer"
 NO_ORDER = "the topic has a record of the same key, and timestamps do not show which is newer"
+NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
+DROPPED = "the transforms drop the record"
+REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
 
 
 class DeadLetter(NamedTuple):
@@ -48,6 +59,72 @@ class DeadLetter(NamedTuple):
         """Return the ``partition`` or ``offset`` of the original record, if it had one."""
         found = header(self.record.headers, PREFIX + name)
         return int(found) if found and found.isdigit() else None
+
+    @property
+    def identity(self) -> tuple[str, ...] | None:
+        """The fields by which the sink identifies the row. Empty if the key does, and None if they are not known."""
+        try:
+            return msgspec.json.decode(header(self.record.headers, IDENTITY) or b"[]", type=tuple[str, ...])
+        except msgspec.DecodeError:
+            return None
+
+
+def _canonical(key: bytes | None) -> bytes | None:
+    """Return the same bytes for all spellings of a key that is a JSON object or list."""
+    if key is not None and key.lstrip()[:1] in (b"{", b"["):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return msgspec.json.encode(msgspec.json.decode(key), order="sorted")
+    return key
+
+
+class _Rows:
+    """Finds newer records for the letters whose rows are not identified by their keys."""
+
+    def __init__(self, letters: Sequence[DeadLetter]) -> None:
+        self.letters = [each for each in letters if each.identity != ()]
+        self._fields = {each.identity or () for each in self.letters}
+        self._wanted = {(each.identity, _row_of(each)) for each in self.letters}
+        self._last: defaultdict[object, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
+
+    def add(self, record: Stored) -> None:
+        kinds: list[object] = ["any"] if self.letters else []
+        for fields in filter(None, self._fields):
+            row = field_values(fields, record.key, record.value)
+            if row is None:
+                kinds.append((fields, "keyless" if record.key is None else "keyed"))
+            elif (fields, row) in self._wanted:
+                kinds.append((fields, row))
+        for kind in kinds:
+            offset, time_ms = self._last[kind].get(record.partition, (0, 0))
+            self._last[kind][record.partition] = max(offset, record.offset), max(time_ms, record.timestamp_ms)
+
+    def objection(self, letter: DeadLetter) -> str | None:
+        """Return why a letter must not be written again, or None."""
+        fields, row, has_key = letter.identity, _row_of(letter), letter.record.key is not None
+        if fields == () or (fields is not None and row is None and has_key):
+            return None
+        if row is None:
+            return NO_IDENTITY if self._order(letter, "any") else None
+        if found := self._order(letter, (fields, row)):
+            return found
+        is_unclear = self._order(letter, (fields, "keyless")) or (
+            not has_key and self._order(letter, (fields, "keyed"))
+        )
+        return NO_IDENTITY if is_unclear else None
+
+    def _order(self, letter: DeadLetter, kind: object) -> str | None:
+        found = None
+        for partition, (offset, time_ms) in self._last[kind].items():
+            is_same = partition == letter.number("partition")
+            if offset > (letter.number("offset") or 0) if is_same else time_ms > letter.record.timestamp_ms:
+                return NEWER_RECORD
+            if not is_same and time_ms == letter.record.timestamp_ms:
+                found = NO_ORDER
+        return found
+
+
+def _row_of(letter: DeadLetter) -> tuple[str, ...] | None:
+    return field_values(letter.identity or (), letter.record.key, letter.record.value)
 
 
 class Retried(NamedTuple):
@@ -91,7 +168,8 @@ class _History:
         self.ends: dict[int, int] = {}  # up to which it was read at least
         self.forgets_before_ms = 0  # records and tombstones before this time may have been deleted
         self._places = {(each.number("partition"), each.number("offset")): each for each in letters}
-        self._keys = {each.record.key for each in letters} - {None}
+        self._keys = {_canonical(each.record.key) for each in letters} - {None}
+        self.rows = _Rows(letters)
         self._originals: dict[tuple[int | None, int | None], Stored] = {}
         self._last: defaultdict[bytes | None, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
         self._generations: dict[tuple[str, str, str], int] = {}
@@ -100,14 +178,16 @@ class _History:
             self._add_generation(each.record)
 
     def add(self, record: Stored) -> None:
+        self.rows.add(record)
+        key = _canonical(record.key)
         letter = self._places.get((record.partition, record.offset))
         if letter is not None and letter.record.timestamp_ms == record.timestamp_ms:
             self._originals[record.partition, record.offset] = record
             if record.key is not None:
-                self._keys.add(record.key)  # a key with a schema is JSON in the letter
-        if record.key in self._keys:
-            _, time_ms = self._last[record.key].get(record.partition, (0, 0))
-            self._last[record.key][record.partition] = record.offset, max(time_ms, record.timestamp_ms)
+                self._keys.add(key)  # a key with a schema is JSON in the letter
+        if key in self._keys:
+            _, time_ms = self._last[key].get(record.partition, (0, 0))
+            self._last[key][record.partition] = record.offset, max(time_ms, record.timestamp_ms)
         self._add_generation(record)
 
     def _add_generation(self, record: Stored) -> None:
@@ -128,12 +208,14 @@ class _History:
             return NEWER_GENERATION
         if table is None and self._truncated_ms is not None and self._truncated_ms >= record.timestamp_ms:
             return NEWER_GENERATION
+        if (reason := self.rows.objection(letter)) is not None:
+            return reason
         if record.key is None:
-            return None
+            return NO_HISTORY if letter.identity != () and self.original(letter) is None else None
         if letter.number("offset") is None:
             return self._against_source(record)
         original = self.original(letter)
-        for partition, (offset, time_ms) in self._last[record.key if original is None else original.key].items():
+        for partition, (offset, time_ms) in self._last[_canonical((original or record).key)].items():
             if original is not None and partition == original.partition:
                 if offset > original.offset:
                     return NEWER_RECORD
@@ -142,7 +224,7 @@ class _History:
         return NO_HISTORY if original is None else None
 
     def _against_source(self, record: Stored) -> str | None:
-        newest_ms = max((time_ms for _, time_ms in self._last[record.key].values()), default=None)
+        newest_ms = max((time_ms for _, time_ms in self._last[_canonical(record.key)].values()), default=None)
         if newest_ms is not None and (newest_ms == record.timestamp_ms or header(record.headers, OWN_TIME)):
             return NO_ORDER
         if newest_ms is not None and newest_ms > record.timestamp_ms:
@@ -160,7 +242,9 @@ def _table_of(headers: Headers) -> TableHeader | None:
 
 async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter]) -> _History:
     history = _History(letters)
-    if all(each.record.key is None and _table_of(each.record.headers) is None for each in letters):
+    if all(
+        each.record.key is None and each.identity == () and _table_of(each.record.headers) is None for each in letters
+    ):
         return history
     now_ms = time.time_ns() // 1_000_000
     try:
@@ -188,31 +272,86 @@ async def retry_letters(client: Client, name: str, letters: list[DeadLetter]) ->
     return (await retry(client, name, letters)).written
 
 
-async def retry(client: Client, name: str, letters: list[DeadLetter]) -> Retried:
+async def retry(client: Client, name: str, letters: list[DeadLetter], source: Configured | None = None) -> Retried:
     """Write letters into their topics again, except those that might undo a newer record. Raises OttlaError.
 
-    The records and the note that all letters were handled are one transaction.
+    The records and the note that all letters were handled are one transaction. Letters that have not passed the
+    transforms or the schema of their source need ``source``.
     """
     for _ in range(ATTEMPTS - 1):
         try:
-            return await _retry_once(client, name, letters)
+            return await _retry_once(client, name, letters, source)
         except _Overtaken:
             continue
-    return await _retry_once(client, name, letters)
+    return await _retry_once(client, name, letters, source)
 
 
-async def _retry_once(client: Client, name: str, letters: list[DeadLetter]) -> Retried:
+async def _finish(
+    client: Client, name: str, letters: list[DeadLetter], source: Configured | None
+) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
+    """Apply the pending steps. Returns letters with finished records, and the others with the reason."""
+    finished, left, form = [], [], SchemaForm(client)
+    for letter in letters:
+        stored = letter.record
+        if (step := header(stored.headers, PENDING)) is None:
+            finished.append(letter)
+            continue
+        if source is None:
+            raise ConfigError(
+                f"dead letters of {name} have not passed its {step.decode(errors='replace')}. Nothing was retried.",
+                hint=f"Name the connector's file: ottla connect dead {name} --retry --file FILE",
+            )
+        ours = tuple(each for each in stored.headers if each[0].startswith(PREFIX))
+        try:
+            records = list(chain(source.transforms if step == b"transforms" else ())(_as_yielded(letter)))
+            parts = []
+            for record in records:
+                made = await form.written(record) if source.use_schema else record
+                changed = stored._replace(
+                    key=encoded(made.key), value=encoded(made.value), headers=(*made.headers, *ours)
+                )
+                parts.append(DeadLetter(changed, made.topic, letter.error))
+        except NoSchema:
+            raise
+        except Exception:  # a transform may raise anything
+            left.append((letter, REFUSED_AGAIN))
+        else:
+            finished += parts
+            left += [] if parts else [(letter, DROPPED)]
+    return finished, left
+
+
+def _as_yielded(letter: DeadLetter) -> Record:
+    """Return the record of a source's letter with the types that its key and value had."""
+
+    def typed(data: bytes | None, kind: bytes) -> Any:
+        if data is None or kind not in (b"text", b"json"):
+            return data
+        return data.decode() if kind == b"text" else msgspec.json.decode(data)
+
+    stored = letter.record
+    key_type, _, value_type = (header(stored.headers, TYPES) or b"").partition(b",")
+    headers = tuple(each for each in stored.headers if not each[0].startswith(PREFIX))
+    key, value = typed(stored.key, key_type), typed(stored.value, value_type)
+    return Record(letter.topic, value, key, headers, stored.timestamp_ms, partition=letter.number("partition"))
+
+
+async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> Retried:
+    letters, left = await _finish(client, name, given, source)
     histories = {
         topic: await _read_history(client, topic, [each for each in letters if each.topic == topic])
         for topic in {each.topic for each in letters if each.topic}
     }
     chosen, skipped = _choose(letters, histories)
     done: dict[tuple[str, int], int] = {}
-    for letter in letters:
+    for letter in given:
         place = letter.record.topic, letter.record.partition
         done[place] = max(done.get(place, 0), letter.record.offset + 1)
     sent: defaultdict[str, dict[tuple[int, bytes | None], int]] = defaultdict(dict)  # offsets by partition and key
+    own: set[tuple[str, int, int | None]] = set()
     async with client.transaction(_group(name)) as transaction:
+        for kept in (letter.record for letter, reason in left if reason == REFUSED_AGAIN):
+            await transaction.send(kept.topic, kept.value, kept.key, kept.headers, timestamp_ms=kept.timestamp_ms)
         for letter in chosen:
             record = histories[letter.topic].original(letter) or letter.record
             headers = tuple(each for each in record.headers if not each[0].startswith(PREFIX))
@@ -220,12 +359,15 @@ async def _retry_once(client: Client, name: str, letters: list[DeadLetter]) -> R
             at = await transaction.send(
                 letter.topic, record.value, record.key, headers, partition=partition, timestamp_ms=time_ms
             )
+            own.add((letter.topic, at.partition, at.offset))
             if record.key is not None and at.offset is not None:
-                sent[letter.topic][at.partition, record.key] = at.offset
+                sent[letter.topic].setdefault((at.partition, _canonical(record.key)), at.offset)
         for topic, offsets in sent.items():
             await _check_not_overtaken(client, topic, histories[topic].ends, offsets)
+        for topic in {letter.topic for letter in chosen if letter.identity != ()}:
+            await _check_rows(client, topic, histories[topic], [each for each in chosen if each.topic == topic], own)
         await transaction.commit_offsets(done, _group(name))
-    return Retried(len(chosen), skipped)
+    return Retried(len(chosen), left + skipped)
 
 
 def _choose(
@@ -233,13 +375,14 @@ def _choose(
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
     """Return the letters to write, and the others with the reason."""
     in_order = sorted(letters, key=lambda each: (each.number("offset") or 0, each.record.offset))
-    newest = {(each.topic, each.record.key): each for each in in_order}
+    newest = {(each.topic, _canonical(each.record.key)): each for each in in_order}
     chosen, skipped = [], []
     for letter in in_order:
         reason = histories[letter.topic].objection(letter) if letter.topic else NO_TOPIC
-        last = newest[letter.topic, letter.record.key]
+        last = newest[letter.topic, _canonical(letter.record.key)]
         is_same_partition = last.number("partition") == letter.number("partition")
-        if reason not in SUPERSEDED and letter.record.key is not None and last is not letter and is_same_partition:
+        is_other = (last.record.partition, last.record.offset) != (letter.record.partition, letter.record.offset)
+        if reason not in SUPERSEDED and letter.record.key is not None and is_other and is_same_partition:
             reason = NEWER_LETTER
         if reason is None and not letter.is_whole and histories[letter.topic].original(letter) is None:
             reason = CUT
@@ -258,6 +401,21 @@ async def _check_not_overtaken(
         for partition, end in ends.items():
             await consumer.seek(topic, partition, end)
         async for record in consumer.read_to_end():
-            if record.offset < sent.get((record.partition, record.key), 0):
+            if record.offset < sent.get((record.partition, _canonical(record.key)), 0):
                 message = f"records with the keys of dead letters are being written to {topic}. Nothing was retried."
                 raise _Overtaken(message, hint="Try again.")
+
+
+async def _check_rows(
+    client: Client, topic: str, history: _History, sent: Sequence[DeadLetter], own: set[tuple[str, int, int | None]]
+) -> None:
+    """Raise _Overtaken if a record that may be of the same row as a letter was written since the topic was read."""
+    async with client.consumer(topic, isolation="read_uncommitted") as consumer:
+        for partition, end in history.ends.items():
+            await consumer.seek(topic, partition, end)
+        async for record in consumer.read_to_end():
+            if (topic, record.partition, record.offset) not in own:
+                history.rows.add(record)
+    if any(map(history.rows.objection, sent)):
+        message = f"records for the rows of dead letters are being written to {topic}. Nothing was retried."
+        raise _Overtaken(message, hint="Try again.")

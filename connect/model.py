@@ -1,7 +1,7 @@
 """The objects that pass between connectors and Ottla: records, positions, and records that cannot be handled."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, overload
 
 import msgspec
@@ -28,11 +28,29 @@ class Record:
     position: Any = None
     partition: int | None = None
     offset: int | None = None
+    origin: "Origin | None" = field(default=None, compare=False, repr=False)  # set after the transforms of a sink
+
+    @property
+    def place(self) -> "Origin":
+        """Where a sink's record was read. It is unique, also if transforms have routed or multiplied the record."""
+        return self.origin or Origin(self.topic, self.partition or 0, self.offset or 0)
 
     @property
     def json(self) -> Any:
         """The value, decoded from JSON. None stays None."""
         return msgspec.json.decode(self.value) if isinstance(self.value, bytes | str) else self.value
+
+
+class Origin(NamedTuple):
+    """The place of a record in a topic. ``part`` numbers the records that transforms have made of it."""
+
+    topic: str
+    partition: int
+    offset: int
+    part: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.topic}-{self.partition}-{self.offset}" + (f".{self.part}" if self.part else "")
 
 
 @dataclass(slots=True)
@@ -64,7 +82,13 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CaughtUp:
-    """A source whose ``read`` does not end yields it when it has read everything, until it yields a record again."""
+    """A source whose ``read`` does not end yields it when it has read everything, until it yields a record again.
+
+    With ``valid_s``, the source yields its next item within so many seconds if its origin responds. Otherwise the task
+    reports that it waits, and its lag counts from this item.
+    """
+
+    valid_s: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +176,8 @@ class Bad(Exception):
         self.record = record
         self.unit: Any = None  # from which a source has read it, after the position
         self.position: Any = None
+        self.pending = ""  # the first step of a source that the record has not passed: "transforms" or "schema"
+        self.identity: Sequence[str] | None = ()  # see Sink.identity_fields
 
 
 class DestinationError(Exception):

@@ -25,6 +25,8 @@ from .tasks.transforms import UNCHANGED, Transform
 IDLE_TURNS = 20
 STEP_S = 0.001
 INTERRUPTIONS_MAX = 2_000
+REREADS_MAX = 300
+"""A source ignores its position if so many calls of ``read`` yield records, but no new position."""
 ATTEMPTS = 2
 """How often a sink is started while its destination refuses."""
 OLD_ID, NEW_ID = "AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"
@@ -119,13 +121,14 @@ async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool
         turns += 1
         quiet = quiet + 1 if task.is_idle else 0
         is_silent = SILENT in task.progress.waiting
-        if running.done() or turns == interrupt_at or is_silent:
+        if running.done() or turns == interrupt_at or is_silent or task.rereads >= REREADS_MAX:
             break
     running.cancel()
     await asyncio.wait([running])
     if not running.cancelled() and (error := running.exception()) is not None:
         raise error
     assert not is_silent, "read neither ends nor yields CaughtUp, so the lag of this source would only grow"
+    assert task.rereads < REREADS_MAX, "read yields records again and again: it must go on after its position"
     return quiet < IDLE_TURNS
 
 
@@ -285,7 +288,8 @@ async def check_sink(
     """Check that a sink stores all records if it is killed at any moment, or at every tenth with ``every=10``.
 
     ``read`` returns what the destination has, and empties it. The result must be the same each time; for a destination
-    in which records may come twice, return a set. Returns that result. Raises AssertionError.
+    in which records may come twice, return a set. It is also called once before ``close``, which a killed process
+    never reaches. Returns that result. Raises AssertionError.
 
     * ``dead_letters``: those of ``records`` that must become dead letters. No other may.
     * ``fault``: a context in which the destination refuses all writes. That must make no dead letter, and lose nothing.
@@ -328,6 +332,12 @@ async def check_sink(
         found = await finish(cluster, "while the destination refused")
         assert found == expected, f"after the destination refused: {found!r:.500} instead of {expected!r:.500}"
     await _check_recreated_topics(make, numbered, recreated, read, batch)
+
+    async def check_before_close() -> None:  # a process that is killed does not call close
+        found = await read()
+        assert found == expected, f"write returned before it had stored: {found!r:.500} instead of {expected!r:.500}"
+
+    await _write(make(), _MemoryInputs(numbered, _Cluster(), batch), None, check_before_close)
     return expected
 
 
@@ -375,7 +385,12 @@ def _numbered(records: Sequence[Record]) -> list[Record]:
     return list(records)
 
 
-async def _write(sink: Sink, inputs: _MemoryInputs, interrupt_at: int | None) -> bool:
+async def _write(
+    sink: Sink,
+    inputs: _MemoryInputs,
+    interrupt_at: int | None,
+    before_close: Callable[[], Awaitable[None]] | None = None,
+) -> bool:
     """Let a sink write all records. Returns False if it was killed before."""
 
     @asynccontextmanager
@@ -391,8 +406,12 @@ async def _write(sink: Sink, inputs: _MemoryInputs, interrupt_at: int | None) ->
         turns += 1
     is_done = task.is_idle
     inputs.is_cut = not is_done
-    running.cancel()
-    await asyncio.wait([running])
+    try:
+        if is_done and before_close is not None:
+            await before_close()
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
     if not running.cancelled() and (error := running.exception()) is not None:
         raise error
     return is_done

@@ -1,6 +1,10 @@
 """`ottla connect dead`: records that a connector could not write."""
 
-from ottla.connect.letters import SUPERSEDED, DeadLetter, retry, waiting_letters
+from pathlib import Path
+
+from ottla.client import ConfigError
+from ottla.connect.configuration import read_file
+from ottla.connect.letters import DROPPED, REFUSED_AGAIN, SUPERSEDED, DeadLetter, retry, waiting_letters
 
 from ..incomplete import incomplete
 from ..options import confirm
@@ -27,20 +31,25 @@ def _text(given: bytes | None) -> str | None:
     return None if given is None else given.decode("utf-8", "backslashreplace")
 
 
-def retry_dead(name: str, servers: str, *, yes: bool) -> None:
-    """Write the dead letters into their topics again."""
+def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -> None:
+    """Write the dead letters into their topics again. ``file`` has the settings of their source."""
+    source = None if file is None else next((each for each in read_file(Path(file)) if each.name == name), None)
+    if file is not None and source is None:
+        raise ConfigError(f"{file} has no connector {name}.")
     letters: list[DeadLetter] = with_client(servers, lambda client: waiting_letters(client, name))
     if not letters:
         talk(f"{name} has no dead letters.")
         return
     topics = ", ".join(sorted({each.topic for each in letters}))
     confirm(f"Write {counted(len(letters), 'record')} into {topics} again, for all readers?", yes)
-    written, skipped = with_client(servers, lambda client: retry(client, name, letters))
+    written, skipped = with_client(servers, lambda client: retry(client, name, letters, source))
     talk(f"Wrote {counted(written, 'record')}.")
     for reason in dict.fromkeys(reason for _, reason in skipped):
         keys = [(_text(each.record.key) or "-")[:VALUE_MAX] for each, why in skipped if why == reason]
         shown = ", ".join(keys[:KEYS_MAX]) + (", ..." if len(keys) > KEYS_MAX else "")
         talk(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
-    if lost := sum(reason not in SUPERSEDED for _, reason in skipped):
+    if lost := sum(reason not in (*SUPERSEDED, DROPPED) for _, reason in skipped):
         hint = f"Send them again from their origin. The topic {letters[0].record.topic} still has the letters."
+        if lost == sum(reason == REFUSED_AGAIN for _, reason in skipped):
+            hint = "Correct the transforms or the schema, and retry again."
         raise incomplete(f"{lost} of them are left out, and may still be missing.", hint)

@@ -132,6 +132,9 @@ def _rm(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SER
 def _dead(
     name: Name,
     retry: Annotated[bool, typer.Option("--retry", help="Write them into their topics again.")] = False,
+    file: Annotated[
+        str | None, typer.Option("--file", metavar="FILE", help="The file of a source with transforms or use_schema.")
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
     output: OutputOption = Output.table,
@@ -139,7 +142,7 @@ def _dead(
     from .dead import retry_dead, show_dead
 
     if retry:
-        retry_dead(name, servers, yes=yes)
+        retry_dead(name, servers, yes=yes, file=file)
     else:
         show_dead(name, servers, output)
 

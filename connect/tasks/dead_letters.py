@@ -3,10 +3,12 @@
 from typing import Any
 
 from ottla.client import Client, ConfigError, Producer, RecordTooLarge
+from ottla.client.produce.encoding import header_list
+from ottla.client.records import why_no_timestamp
 
 from ..model import Bad, Headers, Record
 from ..secrets import hide
-from .encoding import encoded
+from .encoding import encoded, why_no_headers
 from .ledger import SourceOutputs, admit_large_letters, dead_letters_of as dead_letters_of
 from .progress import origin_of
 
@@ -16,6 +18,12 @@ SIZE = f"{PREFIX}value.bytes"
 """The header of letters whose value an earlier version has cut: the size of the whole one."""
 OWN_TIME = f"{PREFIX}source.timestamp"
 """The header of letters whose source has set the timestamp, which then says nothing about the order of records."""
+PENDING = f"{PREFIX}source.pending"
+"""The header of a source's letter with the first step that its record has not passed: ``transforms`` or ``schema``."""
+TYPES = f"{PREFIX}source.types"
+"""The header with the types that the key and the value had before that step: ``bytes``, ``text`` or ``json``."""
+IDENTITY = f"{PREFIX}sink.identity"
+"""The header of a sink's letter with the fields that identify its row: a JSON list, or null if they are not known."""
 TEXT_MAX = 2_000
 """Longer reasons are cut."""
 
@@ -35,8 +43,23 @@ def letter(name: str, bad: Bad) -> Record:
     }
     extra: Headers = tuple((PREFIX + key, str(value).encode()) for key, value in about.items() if value is not None)
     if record.offset is None and record.timestamp_ms is not None:
-        extra += ((OWN_TIME, b"%d" % record.timestamp_ms),)
-    return Record(dead_letters_of(name), value, _bytes(record.key), (*record.headers, *extra), record.timestamp_ms)
+        extra += ((OWN_TIME, str(record.timestamp_ms).encode()),)
+    if bad.pending:
+        extra += ((PENDING, bad.pending.encode()), (TYPES, f"{_type(record.key)},{_type(record.value)}".encode()))
+    if bad.identity is None or bad.identity:
+        extra += ((IDENTITY, encoded(bad.identity) or b"null"),)
+    if why_no_headers(record.headers):
+        extra += ((f"{PREFIX}headers", ascii(record.headers).encode()),)
+    else:
+        extra = (*header_list(record.headers), *extra)
+    time_ms = None if why_no_timestamp(record.timestamp_ms) else record.timestamp_ms
+    return Record(dead_letters_of(name), value, _bytes(record.key), extra, time_ms)
+
+
+def _type(given: Any) -> str:
+    if isinstance(given, str):
+        return "text"
+    return "bytes" if isinstance(given, bytes | bytearray | memoryview | None) else "json"
 
 
 def _too_large(name: str, bad: Bad) -> ConfigError:

@@ -1,12 +1,14 @@
 """Turns the keys and values of sources into bytes."""
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.produce.encoding import header_list, header_size
 
-from ..model import Bad, Position, Record, Records
+from ..model import Bad, Headers, Position, Record, Records
 
 RECORD_BYTES = 200
 """The memory of a record without its key and value."""
@@ -25,6 +27,33 @@ def encoded(given: Any) -> bytes | None:
     return _JSON.encode(given)
 
 
+def json_fields(data: bytes | None) -> dict[str, Any]:
+    """Return the fields of a JSON object. Anything else has none."""
+    try:
+        return msgspec.json.decode(data or b"", type=dict[str, Any])
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return {}
+
+
+def field_values(names: Sequence[str], key: bytes | None, value: bytes | None) -> tuple[str, ...] | None:
+    """Return these fields of a value, or else of its key, as texts that are equal for 1, 1.0 and "1", or None."""
+    fields = json_fields(key) | json_fields(value)
+    if not names or any(name not in fields for name in names):
+        return None
+    found = (fields[name] for name in names)
+    return tuple(str(int(each) if isinstance(each, float) and each.is_integer() else each) for each in found)
+
+
+def why_no_headers(headers: Headers) -> str | None:
+    """Return why the producer refuses these headers, or None."""
+    try:
+        for name, value in header_list(headers):
+            header_size(name, value)
+    except (TypeError, ValueError) as error:
+        return f"the headers are invalid: {error}"
+    return None
+
+
 def size_of(item: Any) -> int:
     """Return about how much memory an item of a source takes, in bytes."""
     if isinstance(item, Record):
@@ -32,8 +61,11 @@ def size_of(item: Any) -> int:
         size = RECORD_BYTES + (len(value) if isinstance(value, TEXTS) else _encoded_size(value))
         if key is not None:
             size += len(key) if isinstance(key, TEXTS) else _encoded_size(key)
-        for _, text in item.headers:
-            size += len(text or b"")
+        try:
+            for _, text in item.headers:
+                size += len(text or b"")
+        except (TypeError, ValueError):  # the record is refused when it is written
+            pass
         return size
     if isinstance(item, Records):
         return sum(map(len, filter(None, item.values))) + sum(map(len, filter(None, item.keys))) + 80 * len(item)

@@ -20,9 +20,10 @@ from ottla.client import (
     TopicNotFound,
     Transaction,
 )
+from ottla.client.records import why_no_timestamp
 
 from ..model import Bad, Headers, Record, Records
-from .encoding import encoded, position_of, position_value, unit_key
+from .encoding import encoded, position_of, position_value, unit_key, why_no_headers
 
 OFFSETS = "connect-offsets"
 OFFSETS_PARTITIONS = 25
@@ -39,7 +40,7 @@ class SourceOutputs(Protocol):
     """An open transaction."""
 
     def send(self, record: Record) -> None:
-        """Write a record. Never waits. Raises Bad if it is too large."""
+        """Write a record. Never waits. Raises Bad if it is too large, or the producer would refuse it."""
 
     def send_all(self, records: Records) -> bool:
         """Write records. Returns False, and writes none, if one may be too large. Then use ``send``."""
@@ -80,11 +81,20 @@ class _Outputs:
         self._name = name
         self._transaction = transaction
         self._ledger = ledger
+        self._valid_headers: Headers = ()  # successive records often share them
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
     def send(self, record: Record) -> None:
         """See SourceOutputs.send."""
         value, key = encoded(record.value), encoded(record.key)
+        if record.timestamp_ms is not None and (why := why_no_timestamp(record.timestamp_ms)):
+            raise Bad(record, f"the timestamp is {record.timestamp_ms!r:.100}, {why}")
+        if record.partition is not None and (type(record.partition) is not int or record.partition < 0):
+            raise Bad(record, f"the partition is {record.partition!r:.100}")
+        if record.headers and record.headers is not self._valid_headers:
+            if why := why_no_headers(record.headers):
+                raise Bad(record, why)
+            self._valid_headers = record.headers
         limit = self._ledger.limits.get(record.topic)
         if limit is not None and (size := _size(value, key, record.headers)) + OVERHEAD_BYTES > limit:
             raise Bad(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
@@ -92,7 +102,7 @@ class _Outputs:
 
     def send_all(self, records: Records) -> bool:
         """See SourceOutputs.send_all."""
-        if records.topic in self._ledger.limits:
+        if records.topic in self._ledger.limits or why_no_headers(records.headers):
             return False
         columns, count = self._waiting[records.topic, None], len(records)
         columns.values.extend(records.values)

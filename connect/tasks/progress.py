@@ -40,6 +40,10 @@ class Progress:
         if as_of_s >= self._complete_s:
             self._complete_s, self.was_complete = as_of_s, True
 
+    def behind_since(self, since_s: float) -> None:
+        """Note that nothing is known about the origin after that time, although the task seemed idle."""
+        self._complete_s = min(self._complete_s, since_s)
+
     def lag_s(self, is_idle: bool) -> float:
         """Return the time since the task had stored everything."""
         if is_idle:

@@ -3,14 +3,17 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
+from copy import copy
 from typing import Protocol, runtime_checkable
 
+from ottla.client import ConfigError
+
 from ..connector import Sink
-from ..model import Bad, Batch, DestinationError, Record
+from ..model import Bad, Batch, DestinationError, Origin, Record
 from ..table_headers import TRUNCATE, header
 from .apart import Policy, index_of, is_dropped, write_apart
 from .calls import call
-from .encoding import encoded
+from .encoding import encoded, field_values, json_fields
 from .progress import Progress
 from .transforms import UNCHANGED, Transform
 
@@ -76,6 +79,7 @@ class SinkTask:
         self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
+        self._routes: dict[Place, Place] = {}  # from which partition the records of a routed one come
         # Of the current batch:
         self._ahead: dict[Place, int] = {}  # where the destination is, if that is further
         self._buried = 0
@@ -158,7 +162,11 @@ class SinkTask:
         records, origins = [], []
         for origin in part:
             try:
-                for record in self._transform(origin):
+                for number, record in enumerate(map(copy, self._transform(origin))):
+                    record.origin = Origin(origin.topic, origin.partition or 0, origin.offset or 0, number)
+                    for name in ("partition", "offset", "timestamp_ms"):  # which a new record lacks
+                        if getattr(record, name) is None:
+                            setattr(record, name, getattr(origin, name))
                     record.key, record.value = encoded(record.key), encoded(record.value)
                     records.append(record)
                     origins.append(origin)
@@ -169,9 +177,46 @@ class SinkTask:
                 raise
             except Exception as error:
                 raise Bad(origin, f"{type(error).__name__}: {error}") from error
+        if not self._sink.merges_partitions:
+            self._check_routes(records)
         made = Batch(records)
         made.read, made.origins = part, origins
         return made, origins
+
+    def _check_routes(self, records: Sequence[Record]) -> None:
+        """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
+        for record in records:
+            target, source = (record.topic, record.partition or 0), (record.place.topic, record.place.partition)
+            if (other := self._routes.setdefault(target, source)) != source:
+                raise ConfigError(
+                    "the transforms route {}-{} and {}-{} into {}-{}, ".format(*other, *source, *target)
+                    + "and this sink recognizes repeated records by their offsets.",
+                    hint="Route each topic to a name of its own.",
+                )
+
+    def _identity(self, origin: Record) -> Sequence[str] | None:
+        """Return the fields of a record, as it was read, that identify its row. See Sink.identity_fields."""
+        if self._sink.only_appends:
+            return ()
+        if self._transform is UNCHANGED:
+            return self._sink.identity_fields(origin)
+        try:
+            made, _ = self._transformed(Batch([origin]))
+        except Bad:  # so it is not known which key the transforms make
+            fields = self._sink.identity_fields(origin)
+            return fields if origin.key is not None or fields == () else None
+        found = {self._made_identity(origin, record) for record in made} or {()}
+        return found.pop() if len(found) == 1 else None
+
+    def _made_identity(self, origin: Record, made: Record) -> tuple[str, ...] | None:
+        fields, is_same_key = self._sink.identity_fields(made), made.key == origin.key
+        if fields is not None and not fields and (is_same_key or made.key is None):
+            return ()
+        names = tuple(fields or json_fields(made.key))
+        values = field_values(names, made.key, made.value)
+        if values is not None and values == field_values(names, origin.key, origin.value):
+            return names
+        return () if is_same_key and origin.key is not None else None
 
     async def _write_made(self, made: Batch) -> None:
         with self.progress.calling("the destination to answer a write"):
@@ -221,6 +266,8 @@ class SinkTask:
 
     async def _bury_new(self, bad: Sequence[Bad]) -> None:
         if new := list(bad[self._buried :]):
+            for each in new:
+                each.identity = self._identity(each.record)
             await self._bury(new)
             self._buried = len(bad)
             for each in new:

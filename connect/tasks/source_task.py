@@ -27,6 +27,7 @@ THREADS = 8
 SINGLE = (Record, Records, Bad, Position)
 """The items that are no lists."""
 SILENT = "the source to yield a record or CaughtUp"
+NO_RESPONSE = "its origin to respond"
 
 Bury = Callable[[SourceOutputs, Bad], None]
 
@@ -69,12 +70,15 @@ class SourceTask:
         self._waiting_bytes = 0
         self._caught_up_s: dict[bytes, float] = {}  # when each unit had last yielded everything
         self._asked_s: dict[bytes, float] = {}  # since when ``read`` has been asked for the next item
+        self._valid_s: dict[bytes, float] = {}  # of each unit's last CaughtUp
+        self._overdue: dict[bytes, float] = {}  # the units whose CaughtUp has expired, with their ``_asked_s``
         self._letters: list[Bad] = []  # of the open transaction
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
         self.progress = progress or Progress(source.connector_name)
         self.records = 0
+        self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
 
     @property
     def has_begun(self) -> bool:
@@ -122,11 +126,22 @@ class SourceTask:
 
     def _sample(self) -> bool:
         """Report the units whose ``read`` is silent although they have not caught up. Returns ``is_idle``."""
+        self._expire()
         since_s = self.progress.now_s() - SLOW_S
         silent = (key for key, asked_s in self._asked_s.items() if asked_s <= since_s and key not in self._quiet)
-        is_silent = any(not self.progress.is_waiting(key) for key in silent)
+        is_silent = any(not self.progress.is_waiting(key) and key not in self._overdue for key in silent)
         self.progress.wait_for("read", SILENT if is_silent else "")
         return self.is_idle
+
+    def _expire(self) -> None:
+        """Count the lag of units whose CaughtUp is no longer valid from their last response."""
+        self._overdue = {key: since_s for key, since_s in self._overdue.items() if self._asked_s.get(key) == since_s}
+        for key in self._quiet & self._asked_s.keys():
+            if self.progress.now_s() - self._asked_s[key] > self._valid_s.get(key, math.inf):
+                self._quiet.discard(key)
+                self._overdue[key] = self._asked_s[key]
+                self.progress.behind_since(self._caught_up_s[key])
+        self.progress.wait_for("origin", NO_RESPONSE if self._overdue else "")
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -148,10 +163,12 @@ class SourceTask:
         progress = self.progress
         while True:
             has_records = has_waited = False
+            position = self._positions.get(key)
             self._asked_s[key] = progress.now_s()
-            async with aclosing(iterate(self._source.read, self._threads, unit, self._positions.get(key))) as items:
+            async with aclosing(iterate(self._source.read, self._threads, unit, position)) as items:
                 async for item in items:
                     if isinstance(item, CaughtUp):
+                        self._valid_s[key] = math.inf if item.valid_s is None else item.valid_s
                         self._caught_up(key, is_quiet=True)
                     elif isinstance(item, Waiting):
                         has_waited = bool(item.reason)
@@ -166,6 +183,7 @@ class SourceTask:
                             await self._room.wait()
                     self._asked_s[key] = progress.now_s()
             del self._asked_s[key]
+            self.rereads += has_records and self._positions.get(key) == position
             if not (has_waited and progress.is_waiting(key)):
                 self._caught_up(key, is_quiet=key in self._quiet or not has_records)
             await asyncio.sleep(self._again_s)
@@ -284,26 +302,50 @@ class SourceTask:
     async def _write_one(
         self, outputs: SourceOutputs, unit: Any, record: Record | Bad, reached: dict[bytes, tuple[Any, Any]]
     ) -> None:
+        last_step = "" if self._form is None else "schema"
         try:
             if isinstance(record, Bad):
                 raise record
-            for made in self._transform(record):
-                outputs.send(made if self._form is None else await self._form(made))
-                self._sent += 1
-        except NoSchema:
-            raise
+            parts = tuple(self._transform(record))
         except Exception as error:  # a transform may raise anything
-            origin = record.record if isinstance(record, Bad) else record
-            bad = error if isinstance(error, Bad) else Bad(origin, f"{type(error).__name__}: {error}")
-            key = unit_key("", unit)
-            bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
-            if not self._tolerates:
-                self._refused = bad
-                return
-            self._bury(outputs, bad)
-            logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
-            logged.unit, logged.position = bad.unit, bad.position
-            self._letters.append(logged)
+            bad = _as_bad(record.record if isinstance(record, Bad) else record, error)
+            bad.pending = last_step if self._transform is UNCHANGED else "transforms"
+            self._refuse(outputs, unit, bad, reached)
+            return
+        for part in parts:
+            made = None
+            try:
+                made = part if self._form is None else await self._form(part)
+                outputs.send(made)
+                self._sent += 1
+            except NoSchema:
+                raise
+            except Exception as error:
+                bad = _as_bad(made or part, error)
+                bad.pending = last_step if made is None else ""
+                self._refuse(outputs, unit, bad, reached)
+                if self._refused is not None:
+                    return
+
+    def _refuse(self, outputs: SourceOutputs, unit: Any, bad: Bad, reached: dict[bytes, tuple[Any, Any]]) -> None:
+        """Make a dead letter of a record, or note that the task stops at it."""
+        key = unit_key("", unit)
+        bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
+        if not self._tolerates:
+            self._refused = bad
+            return
+        self._bury(outputs, bad)
+        logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
+        logged.unit, logged.position = bad.unit, bad.position
+        self._letters.append(logged)
+
+
+def _as_bad(record: Record, error: Exception) -> Bad:
+    """Return the error of a step as a Bad that has the record as it was before that step."""
+    if not isinstance(error, Bad):
+        return Bad(record, f"{type(error).__name__}: {error}")
+    error.record = record
+    return error
 
 
 def _position_after(item: Any, position: Any) -> Any:

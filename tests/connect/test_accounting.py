@@ -3,7 +3,8 @@
 import asyncio
 import itertools
 import socket
-from contextlib import asynccontextmanager
+import sqlite3
+from contextlib import asynccontextmanager, closing
 
 import aiohttp
 import msgspec
@@ -382,3 +383,94 @@ async def test_a_record_that_is_written_during_a_retry_is_not_undone(client, nam
     monkeypatch.setattr(letters, "_read_history", overtaken)
     assert await retried(client, name) == (0, {b"old": letters.NEWER_RECORD})
     assert [record.value for record in await stored(client, name)] == [b"old", b"new"]
+
+
+def yielding(name, records, *transforms):
+    class Fixed(Source):
+        async def read(self, unit, position):
+            if position is None:
+                yield [*records, Record(name, "end", position=1)]
+
+    return Configured(name, Fixed, Fixed, [], list(transforms))
+
+
+@limited
+async def test_a_refused_part_of_a_record_does_not_take_the_others_with_it(client, name):
+    def split(record):
+        return [Record(name, part) for part in record.value.split(",")]
+
+    await client.admin.create_topic(name, partitions=1)
+    ledger = ClusterLedger(client, name)
+    ledger.limits[name] = 200
+    task = make_task(client, yielding(name, [Record(name, f"a,{'x' * 200},c")], split), ledger)
+    work = asyncio.create_task(task.run())
+    while not task.is_idle and not work.done():
+        await asyncio.sleep(0.01)
+    work.cancel()
+    await asyncio.wait([work])
+    assert [record.value for record in await stored(client, name)] == [b"a", b"c", b"end"]
+    assert await dead(client, name) == [b"x" * 200]
+
+
+@limited
+async def test_a_record_that_the_producer_refuses_is_a_dead_letter(client, name):
+    faults = [{"timestamp_ms": -1}, {"timestamp_ms": 1_700_000_000}, {"headers": (("h", 1),)}, {"partition": "0"}]
+    await drain(client, yielding(name, [Record(name, number, **fault) for number, fault in enumerate(faults)]))
+    assert [record.value for record in await stored(client, name)] == [b"end"]
+    assert await dead(client, name) == [b"0", b"1", b"2", b"3"]
+
+
+@limited
+async def test_a_retry_applies_the_transforms_that_a_letter_has_not_passed(client, name):
+    def check(record):
+        return record if record.value == "end" else 1 / 0
+
+    def mask(record):
+        return record if record.value == "end" else Record(name, record.value | {"ssn": ""})
+
+    failing = yielding(name, [Record(name, {"id": 2, "ssn": "222"})], check, mask)
+    await drain(client, failing)
+
+    async def retry(source):
+        return await letters.retry(client, name, await letters.waiting_letters(client, name), source)
+
+    with pytest.raises(ConfigError, match="have not passed its transforms"):
+        await retry(None)
+    assert [reason for _, reason in (await retry(failing)).skipped] == [letters.REFUSED_AGAIN]
+    assert await retry(failing._replace(transforms=[mask])) == (1, [])
+    assert [record.value for record in await stored(client, name)] == [b"end", b'{"id":2,"ssn":""}']
+    assert await dead(client, name) == []
+
+
+@limited
+@pytest.mark.parametrize("how", ["primary key", "key_columns", "transform", "spelling"])
+async def test_a_retry_finds_a_newer_row_by_the_identity_of_the_sink(client, name, tmp_path, how):
+    with closing(sqlite3.connect(tmp_path / "db")) as database:
+        database.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v TEXT CHECK (v != 'bad'))")
+    more = {
+        "key_columns": {"key_columns": ["id"]},
+        "transform": {
+            "transforms": ["k"],
+            "transforms.k.type": "org.apache.kafka.connect.transforms.ValueToKey",
+            "transforms.k.fields": "id",
+        },
+    }.get(how, {})
+    sink = check_connector(
+        name, {"use": "sqlite-sink", "file": str(tmp_path / "db"), "table": "t", "topics": [name]} | more
+    )
+    rows = {b'{"id": 1}': b'{"id":1,"v":"bad"}', b'{"id":2}': b'{"id":2,"v":"bad"}'}
+    for key, value in rows.items():
+        await send(client, name, value, key=key if how == "spelling" else None)
+    await drain(client, sink)
+    await send(client, name, b'{"id":1,"v":"new"}', key=b'{"id":1}' if how == "spelling" else None)
+    assert await retried(client, name) == (1, {b'{"id":1,"v":"bad"}': letters.NEWER_RECORD})
+
+
+@limited
+@pytest.mark.parametrize(("fields", "result"), [((), (1, {})), (None, (0, {b"bad": "NO_IDENTITY"}))])
+async def test_a_keyless_letter_is_retried_unless_a_later_record_may_be_its_row(client, name, fields, result):
+    sink = Appending()
+    sink.identity_fields = lambda record: fields
+    await send(client, name, b"bad", b"later")
+    await drain(client, of(name, sink))
+    assert await retried(client, name) == (result[0], {key: getattr(letters, why) for key, why in result[1].items()})

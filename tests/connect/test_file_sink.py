@@ -1,9 +1,10 @@
 """The sink for files writes every line exactly once."""
 
 import shutil
+from functools import partial
 from pathlib import Path
 
-from ottla.connect import Record
+from ottla.connect import Record, testing
 from ottla.connect.connectors.files import FileSink
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
@@ -26,3 +27,20 @@ async def test_a_killed_sink_loses_and_repeats_nothing(tmp_path: Path) -> None:
     found = await check_sink(make, records, read)
     assert found["a%2Fb-1.jsonl"].splitlines() == [f'{{"n":{number}}}' for number in (1, 3, 5)]
     assert found.keys() == {"a%2Fb-0.jsonl", "a%2Fb-1.jsonl"}
+
+
+async def test_routed_dropped_and_multiplied_records_are_written_once(tmp_path, monkeypatch):
+    def route(record):
+        return [Record(f"day{record.offset % 2}", record.value)] * (record.offset % 3)
+
+    async def read():
+        found = {path.name: path.read_text().split() for path in tmp_path.glob("out/*.jsonl")}
+        shutil.rmtree(tmp_path / "out")
+        return found
+
+    def make():
+        return configured(FileSink, {"directory": str(tmp_path / "out")})
+
+    monkeypatch.setattr(testing, "SinkTask", partial(testing.SinkTask, transform=route))
+    found = await check_sink(make, [Record("t", number) for number in range(6)], read, every=3)
+    assert found == {"day0-0.jsonl": ["2", "2", "4"], "day1-0.jsonl": ["1", "5", "5"]}

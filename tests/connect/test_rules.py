@@ -442,3 +442,60 @@ async def test_check_sink_finds_offsets_that_outlive_their_topic():
 
     with pytest.raises(AssertionError, match="set identifies_by_offset"):
         await check_sink(ByOffset, list(batch(b"a")), take, every=20, recreated=list(batch(b"b")))
+
+
+async def test_check_sink_finds_a_sink_that_stores_only_when_it_is_closed():
+    stored = set()
+
+    class Buffering(Listing):
+        async def close(self):
+            stored.update(self.events)
+
+    async def take():
+        found = set(stored)
+        stored.clear()
+        return found
+
+    with pytest.raises(AssertionError, match="write returned before it had stored"):
+        await check_sink(Buffering, list(batch(b"a", b"b")), take, every=20)
+
+
+@limited
+async def test_check_source_finds_a_source_that_ignores_its_position():
+    class Forgetting(Source):
+        async def read(self, unit, position):
+            yield Record("t", b"a", position=1)
+
+    with pytest.raises(AssertionError, match="must go on after its position"):
+        await check_source(Forgetting)
+
+
+@limited
+@pytest.mark.parametrize(("valid_s", "lag_s", "waiting"), [(5, 20, "its origin to respond"), (None, 0, "")])
+async def test_the_lag_of_a_silent_origin_counts_from_its_last_response(valid_s, lag_s, waiting):
+    source, now_s = Scripted(), 0
+    state = progress.Progress(now_s=lambda: now_s)
+    async with running(SourceTask(source, MemoryLedger(), None, progress=state)) as task:
+        await source.give(CaughtUp(valid_s))
+        now_s = 4
+        assert state.lag_s(task._sample()) == 0
+        now_s = 20
+        assert (state.lag_s(task._sample()), state.waiting) == (lag_s, waiting)
+        await source.give(CaughtUp(valid_s))
+        assert (state.lag_s(task._sample()), state.waiting) == (0, "")
+
+
+async def test_the_parts_of_a_record_have_places_of_their_own():
+    class Placing(Listing):
+        async def write(self, batch):
+            self.events += [str(record.place) for record in batch]
+
+    split = chain([lambda record: [Record("u", part) for part in record.value.split(b",")]])
+    assert await events_of(Placing(), batch(b"a", b"b,c"), split) == ["t-0-0", "t-0-1", "t-0-1.1", 2]
+
+
+async def test_partitions_whose_offsets_would_collide_stop_the_sink():
+    sink = Listing()
+    sink.merges_partitions = False
+    with pytest.raises(ConfigError, match="route t-0 and u-0 into all-0"):
+        await events_of(sink, Batch([*batch(b"a"), *batch(b"b", topic="u")]), chain([lambda each: Record("all", b"")]))

@@ -10,6 +10,7 @@ from ottla.client import ConfigError
 
 from ...connector import Sink, Source
 from ...model import Batch, CaughtUp
+from ...tasks.progress import SLOW_S
 from ..singer.reading import read_tap
 from ..singer.writing import messages, run_target
 
@@ -44,7 +45,7 @@ class DltSource(Source):
         """See Source.read."""
         loop = asyncio.get_running_loop()
         if self._due_s:  # the last run has read everything
-            yield CaughtUp()
+            yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
         await asyncio.sleep(self._due_s - loop.time())
         files = {"config": {"resource": self.resource, "path": sys.path}}  # it may be beside the configuration
         async for item in read_tap(self._command, files, position, self.topic, self.silence_s):

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -13,7 +13,13 @@ from ...model import Batch
 from ..rows import line_of
 
 STATE = ".ottla-connect.json"
-"""The file beside the others that says how far they are complete: their size, the offset, and the id of the topic."""
+"""The file beside the others that says how far they are complete: their size, the offset, and the id of the topic.
+
+Sizes belong to the files that are written, and offsets to the names of the partitions that are read. Routers make these
+differ.
+"""
+NO_OFFSET = "-"
+"""The topic id of a file that has only a size."""
 
 
 class FileSink(Sink):
@@ -28,7 +34,7 @@ class FileSink(Sink):
     suffix: str = "jsonl"
     """The end of the names, behind a dot."""
 
-    checks_topic_ids = True
+    checks_topic_ids = only_appends = True
 
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
@@ -42,12 +48,6 @@ class FileSink(Sink):
                 place[0] = 0
             elif path.stat().st_size > place[0]:
                 os.truncate(path, place[0])
-        self._files: dict[str, BinaryIO] = {}
-
-    def close(self) -> None:  # type: ignore[override]
-        """See Connector.close."""
-        for file in getattr(self, "_files", {}).values():
-            file.close()
 
     def _name(self, topic: str, partition: int) -> str:
         return f"{quote(topic, safe='')}-{partition}.{self.suffix}"
@@ -67,16 +67,23 @@ class FileSink(Sink):
         for record in batch:
             name = self._name(record.topic, record.partition or 0)
             lines.setdefault(name, []).append(line_of(record))
+        ends = {self._name(*place): [end, self.topic_ids.get(place[0])] for place, end in batch.ends.items()}
+        if new := (lines.keys() | ends.keys()) - self._complete.keys():  # so that a crash cuts these back, too
+            for name in new:
+                path = self._directory / name
+                self._complete[name] = [path.stat().st_size if path.exists() else 0, 0, NO_OFFSET]
+            self._note()
+        sizes = {}
         for name, some in lines.items():
-            file = self._files.get(name)
-            if file is None:
-                file = self._files[name] = (self._directory / name).open("ab")
-            file.write(b"".join(some))
-            file.flush()
-            os.fsync(file.fileno())
-        for (topic, partition), end in batch.ends.items():
-            name = self._name(topic, partition)
-            self._complete[name] = [self._files[name].tell(), end, self.topic_ids.get(topic)]
+            with (self._directory / name).open("ab") as file:
+                file.write(b"".join(some))
+                file.flush()
+                os.fsync(file.fileno())
+                sizes[name] = file.tell()
+        for name, size in sizes.items():
+            self._complete[name][0] = size
+        for name, end in ends.items():
+            self._complete[name][1:] = end
         self._note()
 
     def _note(self) -> None:

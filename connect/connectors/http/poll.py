@@ -14,6 +14,7 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import CaughtUp, Record
 from ...secrets import Secret
+from ...tasks.progress import SLOW_S
 from .fields import find, text_at
 from .session import check_url, failed, session
 
@@ -60,7 +61,7 @@ class HttpPollSource(Source):
     async def read(self, unit: Any, position: Any) -> AsyncIterator[list[Record] | CaughtUp]:
         """See Source.read."""
         if self._due_s:  # the last request has read everything
-            yield CaughtUp()
+            yield CaughtUp(max(0.0, self._due_s - asyncio.get_running_loop().time()) + SLOW_S)
         await asyncio.sleep(self._due_s - asyncio.get_running_loop().time())
         while True:
             url = self.url.replace(CURSOR, quote(self.start if position is None else position, safe=""))

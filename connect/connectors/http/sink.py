@@ -94,4 +94,4 @@ class HttpSink(Sink):
 
 
 def _identity(record: Record) -> str:
-    return f"{record.topic}-{record.partition}-{record.offset}"
+    return str(record.place)

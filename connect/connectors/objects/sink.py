@@ -47,7 +47,8 @@ class ObjectSink(Sink):
     region: str = ""
     """The region of the bucket."""
 
-    identifies_by_offset = True
+    identifies_by_offset = only_appends = True
+    merges_partitions = False
 
     async def open(self) -> None:
         """See Connector.open."""

@@ -38,6 +38,8 @@ log = logging.getLogger("ottla.connect")
 
 RECORDS = 2_000
 """So many messages of the server are decoded at once."""
+RESPONSE_S = 5.0
+"""The server counts as silent if a check is overdue by so long."""
 CHECK_S = 1.0
 """The pause between two readings of the catalog. It is longer if they would take more than 2 % of the time."""
 RETRY_S, REPORT_S, VISIBLE_S = 0.05, 1.0, 0.5
@@ -250,7 +252,8 @@ class Stream:
         changes = self._changes
         is_busy = has_backlog or reason or self._blocked or self._migration or not changes.is_between
         is_copying = any(state.copies for state in changes.states.values())
-        return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp()]
+        valid_s = max(0.0, self._check_s - time.monotonic()) + RESPONSE_S
+        return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp(valid_s)]
 
     async def _patiently(self, attempt: Callable[[], Awaitable[None]]) -> AsyncIterator[Items]:
         """Try until it is not blocked. No later change may pass it."""

@@ -31,6 +31,9 @@ class RedisSink(Sink):
     length: int = 0
     """Redis keeps about so many entries of each stream. By default it keeps all."""
 
+    only_appends = True
+    merges_partitions = False
+
     async def open(self) -> None:
         """See Connector.open."""
         if "{partition}" not in self.stream:
@@ -65,7 +68,7 @@ class RedisSink(Sink):
                 pipeline.xadd(
                     self._name(record.topic, record.partition or 0),
                     _fields(record),
-                    id=f"{(record.offset or 0) + 1}-0",
+                    id=_number(record),
                     maxlen=self.length or None,
                 )
             try:
@@ -80,7 +83,11 @@ class RedisSink(Sink):
         """See Sink.describe."""
         for record in batch:
             name = self._name(record.topic, record.partition or 0)
-            yield f"XADD {name} {(record.offset or 0) + 1}-0 {_fields(record)}"
+            yield f"XADD {name} {_number(record)} {_fields(record)}"
+
+
+def _number(record: Record) -> str:
+    return f"{record.place.offset + 1}-{record.place.part}"
 
 
 def _fields(record: Record) -> dict[Any, Any]:

@@ -9,6 +9,7 @@ from ...secrets import Secret
 from .server import connected
 
 ENTRIES_AT_ONCE, WAIT_MS = 1_000, 1_000
+RESPONSE_S = 5.0
 
 
 class RedisSource(Source):
@@ -45,12 +46,13 @@ class RedisSource(Source):
         while True:
             found: Any = await self._redis.xread({unit: position}, ENTRIES_AT_ONCE, WAIT_MS)
             if not found:
+                yield CaughtUp(RESPONSE_S)
                 return
             entries = found[0][1]
             position = entries[-1][0].decode()
             yield [self._record(unit, number.decode(), fields) for number, fields in entries]
             if len(entries) < ENTRIES_AT_ONCE:
-                yield CaughtUp()
+                yield CaughtUp(RESPONSE_S)
 
     def _record(self, stream: str, number: str, fields: dict[bytes, bytes]) -> Record | Bad:
         """Return an entry as a record. The first half of its number is a time, unless a program has chosen it."""

@@ -48,7 +48,10 @@ class SearchSink(Sink):
 
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
-        lines = [line for record in batch for line in self._lines(record)]
+        records = list(batch)
+        if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
+            records = list({(each.topic, _identity(each), each.place[:3]): each for each in batch}.values())
+        lines = [line for record in records for line in self._lines(record)]
         url, kind = f"{self.url.rstrip('/')}/_bulk", {"Content-Type": "application/x-ndjson"}
         body = b"\n".join([*lines, b""])
         async with self._session.post(url, data=body, headers=kind, timeout=ClientTimeout(60)) as answer:
@@ -57,7 +60,7 @@ class SearchSink(Sink):
                 raise DestinationError(str(error)) if answer.status in (401, 403, 404) else error
             done = msgspec.json.decode(await answer.read())
         if done["errors"]:
-            for record, item in zip(batch, done["items"], strict=True):
+            for record, item in zip(records, done["items"], strict=True):
                 _check(record, *item.values())
 
     def _lines(self, record: Record) -> Iterator[bytes]:
@@ -85,7 +88,7 @@ class SearchSink(Sink):
 
 def _identity(record: Record) -> str:
     if record.key is None:
-        return f"{record.topic}-{record.partition}-{record.offset}"
+        return str(record.place)
     return str(record.key, "utf-8", "backslashreplace")
 
 

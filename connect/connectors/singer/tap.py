@@ -7,6 +7,7 @@ from typing import Any
 
 from ...connector import Source
 from ...model import CaughtUp
+from ...tasks.progress import SLOW_S
 from .program import settings_of
 from .reading import read_tap
 
@@ -41,7 +42,7 @@ class SingerTap(Source):
         """See Source.read."""
         loop = asyncio.get_running_loop()
         if self._due_s:  # the last run has read everything
-            yield CaughtUp()
+            yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
         await asyncio.sleep(self._due_s - loop.time())
         async for item in read_tap(shlex.split(self.command), self._files, position, self.topic, self.silence_s):
             yield item

@@ -17,14 +17,15 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import Literal
+from typing import Literal, cast
 
 import msgspec
 
 from ottla.client import ConfigError
 
 from ...connector import Sink
-from ...model import Bad, Batch
+from ...model import Bad, Batch, Record
+from ...table_headers import KEY
 from ..rows import described
 from .applying import Applier, ChangeError
 from .changes import Changes, Decoder, Keying, NeedsColumnsError, UnknownOrderError
@@ -75,10 +76,20 @@ class TableSink(Sink):
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
     checks_topic_ids = applies_truncate = True
+    known_keys = cast("Mapping[str, tuple[str, ...]]", {})
+    """The columns by which the rows of each topic were last identified."""
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
         return described(batch, self.table)
+
+    def identity_fields(self, record: Record) -> Sequence[str] | None:
+        """See Sink.identity_fields."""
+        if self.key_columns:
+            return self.key_columns
+        if record.key is not None and any(name == KEY for name, _ in record.headers):
+            return ()
+        return self.known_keys.get(record.topic, None if record.key is None else ())
 
 
 class _NeedsLockError(Exception):
@@ -412,6 +423,7 @@ class _TableWrite:
         if missing := [name for name in names if table.column(name) is None]:
             hint = "Add it, or set key_columns to the columns that identify a row."
             raise TableError(f"{self.name} has no column {', '.join(missing)}, which is part of the key.", hint=hint)
+        self._sink.known_keys = {**self._sink.known_keys, topic: names}
         if order or given or len(names) == 1:
             return Keying(names, order or names)
         known = self._facts.key(topic)
