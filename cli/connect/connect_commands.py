@@ -67,12 +67,18 @@ def _cutover(
     groups: Annotated[
         list[str] | None, typer.Option("--group", metavar="NAME", help="A group, perhaps repeated. Default: all")
     ] = None,
+    workers: Annotated[
+        str,
+        typer.Option(
+            "--workers", envvar="OTTLA_CONNECT_GROUP", metavar="GROUP", help="The group of workers that run the source."
+        ),
+    ] = DEFAULT_GROUP,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
     from .cutover import cut_over
 
-    cut_over(file, groups or [], servers, yes=yes)
+    cut_over(file, groups or [], servers, yes=yes, workers=workers)
 
 
 def _try(

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.connect.configuration import Configured, read_file
+from ottla.connect.workers.groups import DEFAULT_GROUP, group_of
 
 from ..options import confirm
 from ..output import counted, talk
@@ -14,7 +15,7 @@ Offsets = dict[tuple[str, int], int]
 Refusals = list[tuple[str, OttlaError]]
 
 
-def cut_over(file: str, groups: list[str], servers: str, *, yes: bool) -> None:
+def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: str = DEFAULT_GROUP) -> None:
     """Set the offsets of groups to those that fit their places in the Kafka cluster.
 
     A group that cannot be moved does not hold up the others. Its OttlaError is raised at the end.
@@ -27,7 +28,7 @@ def cut_over(file: str, groups: list[str], servers: str, *, yes: bool) -> None:
     refusals: Refusals = []
     for mirror in mirrors:
         earlier = len(refusals)
-        moved = with_client(servers, partial(_translate, mirror, groups, refusals))
+        moved = with_client(servers, partial(_translate, mirror, group_of(workers).offsets, groups, refusals))
         if moved:
             confirm(f"Set the offsets of {counted(len(moved), 'group')}?", yes)
             if stored := with_client(servers, partial(_store, moved, refusals)):
@@ -47,7 +48,9 @@ def cut_over(file: str, groups: list[str], servers: str, *, yes: bool) -> None:
         )
 
 
-async def _translate(mirror: Configured, groups: list[str], refusals: Refusals, client: Client) -> dict[str, Offsets]:
+async def _translate(
+    mirror: Configured, offsets_topic: str, groups: list[str], refusals: Refusals, client: Client
+) -> dict[str, Offsets]:
     """Print and return the offsets of the groups that can be moved."""
     from ottla.connect.connectors.kafka.cutover import groups_of, translated
     from ottla.connect.connectors.kafka.source import KafkaSource
@@ -56,10 +59,12 @@ async def _translate(mirror: Configured, groups: list[str], refusals: Refusals, 
     assert isinstance(source, KafkaSource)
     compares = not mirror.transforms and not mirror.use_schema
     moved: dict[str, Offsets] = {}
-    notes: list[str] = []
+    notes = [] if compares else [f"{mirror.name} changes records, so they are not compared with Kafka's."]
     for group in groups or await groups_of(source):
         try:
-            offsets = await translated(source, client, mirror.name, group, notes=notes, compares=compares)
+            offsets = await translated(
+                source, client, mirror.name, group, notes=notes, compares=compares, offsets_topic=offsets_topic
+            )
         except OttlaError as error:
             refusals.append((group, error))
             continue

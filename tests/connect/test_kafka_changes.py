@@ -243,9 +243,9 @@ def mirror_file(kafka, directory, pattern):
     return file
 
 
-async def copy(client, file, count, between=None):
+async def copy(client, file, count, between=None, group="connect"):
     """Run the source until it has copied so many records and is idle. ``between`` is called when it is first idle."""
-    task = make_task(client, read_file(file)[0], ClusterLedger(client, "old"))
+    task = make_task(client, read_file(file)[0], ClusterLedger(client, "old", group, f"{group}-offsets"))
     running = asyncio.create_task(task.run())
     try:
         while task.records < count or not task.is_idle:
@@ -346,3 +346,46 @@ async def test_cutover_moves_each_group_that_it_can(kafka, ottla_cluster, tmp_pa
         for topic, group in wanted.items():
             async with client.consumer(topic, group=group) as consumer:
                 assert (await anext(aiter(consumer))).value == (b"c" if group == "below" else b"next")
+
+
+@limited
+async def test_a_deleted_copy_is_copied_again_with_a_record_that_has_no_timestamp(kafka, ottla_cluster, tmp_path):
+    kafka.create("lost")
+    producer = confluent.Producer(kafka.settings)
+    producer.produce("lost", b"a", timestamp=-1)
+    assert producer.flush() == 0
+    file = mirror_file(kafka, tmp_path, "lost")
+    async with connect(ottla_cluster) as client:
+        await copy(client, file, 1)
+        await client.admin.delete_topic("lost")
+    kafka.send("lost", [b"b"])
+    async with connect(ottla_cluster) as client:
+        await copy(client, file, 1)
+        assert [record.value for record in await records_of(client, "lost")] == [b"a", b"b"]
+        await client.admin.delete_topic("lost")
+    async with connect(ottla_cluster) as client:
+        async with client.producer() as other:
+            await other.send("lost", b"c")
+        with pytest.raises(ConfigError, match="lost was deleted and created again"):
+            await copy(client, file, 1)
+
+
+@limited
+async def test_cutover_of_other_workers_skips_no_record_for_those_of_another_producer(kafka, ottla_cluster, tmp_path):
+    producer = confluent.Producer(kafka.settings)
+    for topic in ("f.compact", "f.end", "f.clean"):
+        kafka.create(topic, config=None if topic == "f.end" else {"cleanup.policy": "compact"})
+        for value in (b"a", b"b", b"c"):
+            producer.produce(topic, value, value)
+        assert producer.flush() == 0
+        kafka.commit(topic, (topic, 0, 3 if topic == "f.end" else 1))
+    file, servers = mirror_file(kafka, tmp_path, "f.*"), next(iter(ottla_cluster))
+    async with connect(ottla_cluster) as client:
+        await copy(client, file, 9, group="blue")
+        async with client.producer() as other:
+            for topic in ("f.compact", "f.end"):
+                await other.send(topic, b"new", b"new")
+    arguments = "connect", "cutover", str(file), "--yes", "--workers", "blue", "--servers", servers
+    done = await asyncio.to_thread(ottla, *arguments)
+    for line in ("the copy of f.compact-0 differs", "the copy of f.end-0 differs", "f.clean-0 goes on at 1"):
+        assert line in done.stderr

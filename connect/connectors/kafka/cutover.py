@@ -9,17 +9,19 @@ back as many records as there are offsets before it. It misses nothing, and may 
 
 import asyncio
 import time
+from collections import deque
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any, NamedTuple
 
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError
+from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
 
-from ...tasks.ledger import read_positions
-from .source import KafkaSource, Places, is_recreated
-from .topics import ANSWER_S, Partition, assignments, config_of, deferred, described, offsets_of
+from ...tasks.ledger import OFFSETS, read_positions
+from .source import COPY_ID, KafkaSource, Places, is_recreated
+from .topics import ANSWER_S, Partition, assignments, config_of, copy_id, deferred, described, offsets_of
 
 TRIES = 5
 WAIT = "Stop all producers there, and wait until the copy has everything."
@@ -52,10 +54,11 @@ async def translated(
     *,
     notes: list[str] | None = None,
     compares: bool = False,
+    offsets_topic: str = OFFSETS,
 ) -> Offsets:
     """Return where a group of the Kafka cluster goes on here. ``name`` is that of the source's connector.
 
-    ``notes`` gets warnings for the user. With ``compares``, the group's next record must be equal in both clusters.
+    ``notes`` gets warnings for the user. With ``compares``, the records must be equal in both clusters.
     Raises ConfigError if the copy does not reach the group's place, or goes on all the time, and OttlaError.
     """
     admin = await source.admin()  # its answers come only while it lives
@@ -64,14 +67,14 @@ async def translated(
         answer = await asyncio.wrap_future(next(iter(asked.values())))
         committed = {(each.topic, each.partition): each.offset for each in answer.topic_partitions if each.offset >= 0}
         for _ in range(TRIES):
-            translation = _Translation(source, client, group, await _places(client, name), compares)
+            translation = _Translation(source, client, group, await _places(client, name, offsets_topic), compares)
             try:
                 found = await translation.offsets(admin, committed)
             except ConfigError:
-                if await _is_still_at(client, name, translation.places, committed):
+                if await _is_still_at(client, name, offsets_topic, translation.places, committed):
                     raise
             else:
-                if await _is_still_at(client, name, translation.places, committed):
+                if await _is_still_at(client, name, offsets_topic, translation.places, committed):
                     if notes is not None:
                         notes += translation.notes
                     return found
@@ -80,15 +83,21 @@ async def translated(
     raise ConfigError(f"{name} copies new records all the time.", hint=WAIT)
 
 
-async def _places(client: Client, name: str) -> Places:
-    positions = await read_positions(client, name)
+async def _places(client: Client, name: str, offsets_topic: str) -> Places:
+    try:
+        positions = await read_positions(client, name, offsets_topic)
+    except TopicNotFound:
+        positions = []
     if not positions:
-        raise ConfigError(f"the source {name} has copied nothing yet.", hint="Run it first.")
+        raise ConfigError(
+            f"the source {name} has copied nothing yet.",
+            hint="Run it first, or name the group of its workers with --workers.",
+        )
     return dict(positions[0][1])
 
 
-async def _is_still_at(client: Client, name: str, places: Places, committed: Offsets) -> bool:
-    now = await _places(client, name)
+async def _is_still_at(client: Client, name: str, offsets_topic: str, places: Places, committed: Offsets) -> bool:
+    now = await _places(client, name, offsets_topic)
     return all(now.get(topic) == places.get(topic) for topic, _ in committed)
 
 
@@ -108,6 +117,9 @@ class _Translation:
             if is_recreated(self.places.get(name, {}), topic):
                 raise ConfigError(f"{name} was recreated in Kafka, and the copy is of the old one.", hint=WAIT)
             config, here = await config_of(admin, name), self._source.name_here(name)
+            known = self.places.get(name, {}).get(COPY_ID)
+            if known is not None and known != await copy_id(self._client, here):
+                raise ConfigError(f"the copy {here} was deleted.", hint="Run the source, which copies it again.")
             if "compact" in config.get("cleanup.policy", ""):
                 compacted.add(name)
             if later := deferred(config):
@@ -145,17 +157,61 @@ class _Translation:
         left, first = await asyncio.to_thread(_records_between, self._source, partition, offset, reached, limit)
         left = reached - first.offset() if left and log.is_compacted else left
         found, record = await _before_end(self._client, self._source.name_here(topic), number, left)
-        is_compared = self._compares and left and not log.is_compacted
-        if is_compared and (record is None or (record.key, record.value) != (first.key(), first.value())):
+        if not self._compares:
+            return found
+        if not left:
+            is_equal = await self._ends_alike(partition, log.start, reached)
+        elif log.is_compacted:
+            is_equal = await self._has_all(partition, offset, reached, found)
+        else:
+            is_equal = record is not None and (record.key, record.value) == (first.key(), first.value())
+        if not is_equal:
             raise ConfigError(
                 f"the copy of {at} differs from Kafka's records after offset {offset}, where {group} is.",
                 hint="It lacks records, or has those of another producer. Set the offset with: ottla group seek",
             )
         return found
 
+    async def _ends_alike(self, partition: Partition, start: int, reached: int) -> bool:
+        """Return whether the last record here is the last one that was copied, as far as both still have one."""
+        here = self._source.name_here(partition[0])
+        _, record = await _before_end(self._client, here, partition[1], 1)
+        if record is None:
+            return True
+        last: deque[Any] = deque(maxlen=1)
+        end, span = reached, 16
+        while end > start and not last:  # markers and aborted records have offsets, too
+            begin = max(start, end - span)
+            await asyncio.to_thread(_records_between, self._source, partition, begin, end, None, last.append)
+            end, span = begin, span * 8
+        if not last:
+            self.notes.append(f"Kafka has no record to compare with {here}-{partition[1]}. {self._group} skips it all.")
+            return True
+        return (record.key, record.value) == (last[0].key(), last[0].value())
+
+    async def _has_all(self, partition: Partition, offset: int, reached: int, found: int) -> bool:
+        """Return whether a group at ``found`` gets the last record of each key that it has not read in Kafka."""
+        unread: dict[int, int] = {}  # hashes, since a partition may be larger than the memory
+
+        def note(message: Any) -> None:
+            unread[hash(message.key())] = hash((message.value() is None, message.value()))
+
+        await asyncio.to_thread(_records_between, self._source, partition, offset, reached, None, note)
+        here, number = self._source.name_here(partition[0]), partition[1]
+        async with self._client.consumer(here, partitions=[number], start=found) as consumer:
+            async for record in consumer.read_to_end():
+                if unread.get(hash(record.key)) == hash((record.value is None, record.value)):
+                    del unread[hash(record.key)]
+        return not unread
+
 
 def _records_between(
-    source: KafkaSource, partition: Partition, begin: int, end: int, limit: int | None
+    source: KafkaSource,
+    partition: Partition,
+    begin: int,
+    end: int,
+    limit: int | None,
+    each: Callable[[Any], None] | None = None,
 ) -> tuple[int, Any]:
     """Count the records in a part of a partition there, up to ``limit``. Also returns the first one, or None."""
     count, first = 0, None
@@ -172,6 +228,8 @@ def _records_between(
             if error is not None or (message.offset() or 0) >= end:
                 return count, first
             count, first = count + 1, message if first is None else first
+            if each is not None:
+                each(message)
             if count == limit:
                 return count, first
             deadline_s = time.monotonic() + ANSWER_S

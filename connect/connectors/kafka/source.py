@@ -15,7 +15,7 @@ from ottla.client import Client, ConfigError, OttlaError
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
-from .topics import ANSWER_S, NO_ID, Partition, Topic, create_topic, described, offsets_of
+from .topics import ANSWER_S, NO_ID, Partition, Topic, copy_id, create_topic, described, offsets_of
 
 log = logging.getLogger("ottla.connect")
 
@@ -23,6 +23,8 @@ RECORDS_AT_ONCE, WAIT_S = 10_000, 0.05
 BUFFER_BYTES = 16 << 20
 """The size of librdkafka's queue. A list of records has only what was in that queue."""
 REACH_S = 10.0
+PING_S, RESPONSE_S = 2.0, 5.0
+"""An idle source asks the cluster so often, which counts as silent if it does not respond in time."""
 LOOK_S = 30.0
 """New topics and partitions, and leaders that do not respond, are found after this time."""
 Places = dict[str, dict[str, Any]]
@@ -32,6 +34,8 @@ A topic with an id lacks only partitions that were added later. Positions of ear
 partitions of which no record was copied.
 """
 ID = "id"
+COPY_ID = "copy"
+"""The key of the id that the copy has here."""
 STALE = (
     KafkaError._AUTO_OFFSET_RESET,
     KafkaError._UNKNOWN_PARTITION,
@@ -162,12 +166,15 @@ class _Reading:
     async def items(self) -> AsyncGenerator[Items, None]:
         """Yield records and positions until the assignment is stale."""
         loop = asyncio.get_running_loop()
-        look_s, yielded, state = 0.0, self._places, None
+        look_s, ping_s, yielded, state = 0.0, 0.0, self._places, None
         while True:
             if loop.time() >= look_s:
                 if not await self._look():
                     break
                 look_s = loop.time() + LOOK_S
+            if isinstance(state, CaughtUp) and loop.time() >= ping_s:
+                await described(self._admin, list(self._assigned)[:1])
+                state = None
             messages = self._consumer.consume(RECORDS_AT_ONCE, 0)
             if (records := await self._records(messages)) is None:
                 break
@@ -178,9 +185,10 @@ class _Reading:
                 state = None
                 yield Position(self._places)
             yielded = self._places
-            now = Waiting(self._waits_for) if self._waits_for or self._behind else CaughtUp()
+            now = Waiting(self._waits_for) if self._waits_for or self._behind else CaughtUp(PING_S + RESPONSE_S)
             if now != state:
                 yield (state := now)
+                ping_s = loop.time() + PING_S
             await asyncio.sleep(WAIT_S if len(messages) < RECORDS_AT_ONCE else 0)
         yield Waiting("the metadata of a topic that has changed")
 
@@ -192,7 +200,7 @@ class _Reading:
             partition = topic, number = message.topic(), message.partition()
             if (error := message.error()) is None:
                 kind, time_ms = message.timestamp()
-                headers, time_ms = tuple(message.headers() or ()), time_ms if kind else None
+                headers, time_ms = tuple(message.headers() or ()), time_ms if kind and time_ms >= 0 else None
                 records.append(Record(names[topic], message.value(), message.key(), headers, time_ms, None, number))
                 ends[partition], at_end[partition] = message.offset() + 1, False
             elif error.code() == KafkaError._PARTITION_EOF:  # which is behind transaction markers, too
@@ -223,6 +231,10 @@ class _Reading:
         topics = await described(self._admin, names.keys() | self._assigned.keys())
         if not self._are_unchanged(set(self._assigned), topics):
             return False
+        for name in self._assigned if self._client is not None else ():
+            assert self._client is not None
+            if await copy_id(self._client, self._source.name_here(name)) != self._places[name][COPY_ID]:
+                return False
         every = {(name, number) for name, topic in topics.items() for number in range(topic.partitions)}
         online = {(name, number) for name, number in every if number not in topics[name].offline}
         new = {(name, number) for name, number in online if number >= self._assigned.get(name, 0)}
@@ -243,15 +255,35 @@ class _Reading:
         place = self._places.get(name, {})
         if is_recreated(place, topic):
             log.warning("%s was recreated in Kafka, and is copied from its start; the old one was at %s", name, place)
-            place = {ID: topic.id}
+            place = {key: value for key, value in place.items() if key == COPY_ID} | {ID: topic.id}
+        if self._client is not None and place and await self._has_lost_copy(self._client, name, place):
+            log.warning("the copy of %s was deleted, so it is copied again from its start", name)
+            place = {}
         offsets = {number: self._first_offset(name, number, place, logs[number]) for number in logs}
         if self._client is not None:
             await create_topic(self._client, self._source.name_here(name), topic.partitions, self._admin, name)
+            place = place | {COPY_ID: await copy_id(self._client, self._source.name_here(name))}
         self._consumer.incremental_assign([TopicPartition(name, *each) for each in offsets.items()])
         place = place | {str(number): offset for number, offset in offsets.items()} | {ID: topic.id}
         self._places = self._places | {name: place}
         self._assigned[name] = topic.partitions
         self._behind |= {(name, number) for number in logs}
+
+    async def _has_lost_copy(self, client: Client, name: str, place: dict[str, Any]) -> bool:
+        """Return whether a topic's copy was deleted. Raises ConfigError if another one has records already."""
+        here = self._source.name_here(name)
+        found = await copy_id(client, here)
+        if found is None:
+            return True
+        if place.get(COPY_ID, found) == found:
+            return False
+        async with client.consumer(here) as consumer:
+            async for _ in consumer.read_to_end():
+                raise ConfigError(
+                    f"{here} was deleted and created again, so it lacks the earlier records of {name}.",
+                    hint=f"Delete {here} while the source is stopped. It is then copied again from its start.",
+                )
+        return True
 
     def _first_offset(self, name: str, number: int, place: dict[str, Any], offsets: range) -> int:
         """Return where to read a partition. Raises ConfigError if its log does not have that offset."""

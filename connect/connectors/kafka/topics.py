@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition, admin
 
-from ottla.client import Client, OttlaError, TopicExists
+from ottla.client import Client, OttlaError, TopicExists, TopicNotFound
 
 exports: Any = admin  # it does not declare all that it exports
 log = logging.getLogger("ottla.connect")
@@ -103,6 +103,14 @@ def deferred(config: dict[str, str]) -> dict[str, str]:
 def assignments(config: dict[str, str]) -> str:
     """Return settings as the arguments of `ottla topic set`."""
     return " ".join(f"{name}={value}" for name, value in config.items())
+
+
+async def copy_id(client: Client, name: str) -> str | None:
+    """Return the id of a topic here, or None if it does not exist."""
+    try:
+        return str((await client.admin.describe_topic(name)).topic_id)
+    except TopicNotFound:
+        return None
 
 
 async def create_topic(client: Client, name: str, partitions: int, kafka: admin.AdminClient, original: str) -> None:
