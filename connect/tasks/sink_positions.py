@@ -193,7 +193,7 @@ class SinkPositions:
                 record = Record(found.topic, found.value, found.key, found.headers, found.timestamp_ms)
                 record.partition, record.offset = found.partition, found.offset
                 bad.append(Bad(record, PASSED))
-                bad[-1].identity = () if self._sink.only_appends or found.key is not None else None
+                bad[-1].identity = self._sink.identity_fields(record)
         await self._bury(bad)
 
     def wrote(self, ends: Mapping[Place, int]) -> None:

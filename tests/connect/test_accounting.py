@@ -474,3 +474,23 @@ async def test_a_keyless_letter_is_retried_unless_a_later_record_may_be_its_row(
     await send(client, name, b"bad", b"later")
     await drain(client, of(name, sink))
     assert await retried(client, name) == (result[0], {key: getattr(letters, why) for key, why in result[1].items()})
+
+
+@limited
+async def test_a_retry_writes_a_letter_by_the_newest_schema(client, name):
+    async def register(topic, kind, value):
+        async with client.producer(value=ottla.Avro(kind)) as producer:
+            await producer.send(topic, value)
+
+    old = msgspec.defstruct("Row", [("id", int)])
+    new = msgspec.defstruct("Row", [("id", int), ("x", int, 0)])
+    await register(name, old, old(1))
+    source = yielding(name, [Record(name, {"id": 2, "x": 3})])._replace(use_schema=True)
+    await drain(client, source)
+    await register(name, new, new(2, 3))
+    waiting = await letters.waiting_letters(client, name)
+    with pytest.raises(ConfigError, match="have not passed its schema"):
+        await letters.retry(client, name, waiting)
+    assert (await letters.retry(client, name, waiting, source)).written == 1
+    _, expected, found = await stored(client, name)
+    assert found.value == expected.value

@@ -14,9 +14,12 @@ from ottla.connect.model import CaughtUp, Position, Waiting
 from ottla.connect.run import make_task
 from ottla.connect.settings import configured
 from ottla.connect.tasks.ledger import ClusterLedger
+from ottla.connect.tasks.source_task import NO_RESPONSE, SourceTask
+from ottla.connect.testing import MemoryLedger
 from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.test_kafka import ALONE, confluent
+from tests.connect.test_rules import running as running_task, until
 from tests.processes.harness import ottla
 
 pytestmark = pytest.mark.real_system
@@ -389,3 +392,19 @@ async def test_cutover_of_other_workers_skips_no_record_for_those_of_another_pro
     done = await asyncio.to_thread(ottla, *arguments)
     for line in ("the copy of f.compact-0 differs", "the copy of f.end-0 differs", "f.clean-0 goes on at 1"):
         assert line in done.stderr
+
+
+@limited
+async def test_an_idle_source_waits_while_the_cluster_is_silent(kafka, monkeypatch):
+    monkeypatch.setattr(f"{SOURCE}.PING_S", 0.1)
+    monkeypatch.setattr(f"{SOURCE}.RESPONSE_S", 0.5)
+    kafka.create("idle")
+    task = SourceTask(kafka.source("idle"), MemoryLedger(), None)
+    async with running_task(task):
+        await until(lambda: task.is_idle)
+        kafka.broker._process.send_signal(signal.SIGSTOP)
+        try:
+            await until(lambda: task.progress.waiting == NO_RESPONSE and not task.is_idle)
+        finally:
+            kafka.broker._process.send_signal(signal.SIGCONT)
+        await until(lambda: task.is_idle and not task.progress.waiting)

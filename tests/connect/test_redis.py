@@ -1,13 +1,15 @@
 """Streams of Redis as a source and as a sink, with a real server."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Batch, DestinationError, Record
+from ottla.connect import Batch, DestinationError, Record, testing
 from ottla.connect.settings import configured
+from ottla.connect.tasks.sink_task import SinkTask
 from ottla.connect.testing import check_sink, check_source, read_source
 from tests.client.time_limit import limited
 from tests.connect.servers import redis
@@ -91,3 +93,25 @@ async def test_an_entry_that_the_server_has_no_memory_for_comes_later(url: str) 
         await sink.write(batch)
         assert [fields[b"value"] for _, fields in await client.xrange("full-0")] == list(values)
     await sink.close()
+
+
+@limited
+async def test_each_part_of_a_routed_record_is_an_entry(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSink
+
+    def split(record: Record) -> list[Record]:
+        return [Record("parts", part) for part in record.value.split()]
+
+    monkeypatch.setattr(testing, "SinkTask", partial(SinkTask, transform=split))
+    async with Redis.from_url(url) as client:
+
+        async def read() -> list[Any]:
+            found: Any = await client.xrange("parts-0")
+            await client.delete("parts-0")
+            return [(number, fields[b"value"]) for number, fields in found]
+
+        records = [Record("t", value) for value in ("a b", "", "c")]
+        found = await check_sink(lambda: configured(RedisSink, {"url": url}), records, read, every=10)
+    assert found == [(b"1-0", b"a"), (b"1-1", b"b"), (b"3-0", b"c")]
