@@ -104,7 +104,7 @@ class CheckedInputs(GroupInputs):
         self._progress = progress
         self._begun: set[Place] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
-        self._has_new_topic = False
+        self._has_new_topic = self._is_reading = False
 
     def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
@@ -119,6 +119,13 @@ class CheckedInputs(GroupInputs):
 
     async def read(self) -> Batch:
         """See SinkInputs.read."""
+        self._is_reading = True
+        try:
+            return await self._read()
+        finally:
+            self._is_reading = False
+
+    async def _read(self) -> Batch:
         try:
             batch = await super().read()
         except CallbackFailed as error:
@@ -146,7 +153,8 @@ class CheckedInputs(GroupInputs):
         consumer = self._consumer
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
-        return bool(self._left) or has_backlog(consumer) or (self._is_fetching and has_unfinished(consumer))
+        is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records on their way
+        return bool(self._left) or is_holding or has_backlog(consumer)
 
     def wrote(self, ends: Mapping[Place, int]) -> None:
         """See TrackedInputs.wrote."""

@@ -148,14 +148,15 @@ async def test_a_changed_value_of_a_program_is_logged(pg, caplog, kind, exact, r
 
 @pytest.mark.parametrize("value", [{"id": None, "v": 1}, {"v": 1}])
 @limited
-async def test_sqlite_generates_ids_only_for_records_without_a_key(lite, value):
+async def test_sqlite_generates_ids_with_a_warning_if_the_record_has_a_key(lite, value, caplog):
     await lite.sql("CREATE TABLE things (id INTEGER PRIMARY KEY, v)")
-    with pytest.raises(Bad, match="does not have id"):
-        await lite.write(record(7, value))
     keyless = [record(0, value), record(0, value)]
     keyless[0].key = keyless[1].key = None
     await lite.write(*keyless)
-    assert await lite.rows() == [(1, 1), (2, 1)]
+    assert "lack id" not in caplog.text
+    await lite.write(record(7, value))
+    assert "records with a key lack id, so each is a new row" in caplog.text
+    assert await lite.rows() == [(1, 1), (2, 1), (3, 1)]
 
 
 @limited

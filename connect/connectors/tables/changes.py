@@ -119,8 +119,6 @@ class Decoder:
             lacks, key_fields = self._layout(row)
         cells = self._cells(row)
         if self._rowid is not None and cells.get(self._rowid) is None:  # SQLite would generate it
-            if key is not None:
-                raise ValueError(f"the value does not have {self._rowid}")
             key_fields = {}
         shape = self._shape
         change = Change(
