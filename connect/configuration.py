@@ -121,14 +121,18 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
     if tolerance not in (None, "all", "none"):
         raise ConfigError(f"errors.tolerance is {tolerance!r:.100}.", hint="Give all or none.")
 
+    use_schema = _use_schema(kind, given)
+
     def make() -> Connector:
         connector = configured(kind, own)
         connector.connector_name = name
+        if isinstance(connector, Source):
+            connector.uses_schema = use_schema
         if tolerance is not None:
             connector.errors_tolerance = tolerance
         return connector
 
-    return Configured(name, kind, make, topics, _transforms(given), _use_schema(kind, given))
+    return Configured(name, kind, make, topics, _transforms(given), use_schema)
 
 
 def _use_schema(kind: type[Connector], given: Mapping[str, Any]) -> bool:

@@ -36,7 +36,9 @@ class Source(Connector):
     """
 
     stored_positions = cast("Sequence[Any]", ())
-    """The positions of all units. They are set before ``remove`` and ``held_back`` are called."""
+    """The positions of all units. They are set before ``read``, ``remove`` and ``held_back`` are called."""
+    uses_schema = False
+    """The setting ``use_schema``. A schema gives a field that a value lacks its default."""
 
     async def units(self) -> Iterable[Any]:
         """Return what can be read side by side, such as files or tables. Asked again and again."""

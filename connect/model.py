@@ -74,6 +74,16 @@ class Records:
             yield Record(self.topic, value.decode(), key.decode(), self.headers)
 
 
+class SplitPosition(dict[str, Any]):
+    """A position with ``parts`` that are too large to be stored each time.
+
+    Each part is stored as the position of a unit of its own, in the same transaction, if it is another object than last
+    time. The source gets them back in ``stored_positions``.
+    """
+
+    parts: Sequence[dict[str, Any]] = ()
+
+
 class Position(NamedTuple):
     """A source yields it to go on without a record."""
 

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from typing import Any
 
 from ..connector import Source
-from ..model import Bad, CaughtUp, Item, Position, Record, Records, Waiting
+from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
 from .calls import call, iterate
 from .encoding import size_of, unit_key
 from .ledger import SourceLedger, SourceOutputs
@@ -108,6 +108,7 @@ class SourceTask:
                 await call(self._source.open)
             self._stored = dict(await self._ledger.positions())
             self._positions = dict(self._stored)
+            self._source.stored_positions = list(self._stored.values())
             looking = asyncio.create_task(self._look_for_units())
             try:
                 while True:
@@ -253,8 +254,12 @@ class SourceTask:
                 if loop.time() >= until_s or self._refused is not None:
                     break
                 await self._wait(until_s - loop.time())
-            for unit, position in reached.values():
+            for key, (unit, position) in reached.items():
                 outputs.store(unit, position)
+                before = getattr(self._stored.get(key), "parts", ())
+                for number, part in enumerate(position.parts if isinstance(position, SplitPosition) else ()):
+                    if number >= len(before) or part is not before[number]:
+                        outputs.store({"unit": unit, "part": number}, part)
             await outputs.room()
         self.records += self._sent
         for bad in self._letters:

@@ -183,6 +183,60 @@ async def test_sources_with_the_default_slot_do_not_disturb_each_other(url, data
     assert await value(database, "SELECT array_agg(slot_name::text) FROM pg_replication_slots") == ["ottla"]
 
 
+@limited
+async def test_the_slot_of_another_program_is_not_taken(url, database):
+    await database.execute(f"{THINGS}; CREATE PUBLICATION theirs FOR TABLE things")
+    await database.execute("SELECT pg_create_logical_replication_slot('theirs', 'pgoutput')")
+    before = await value(database, "SELECT confirmed_flush_lsn::text FROM pg_replication_slots")
+    await database.execute("UPDATE things SET note = 'unread'")
+    assert "another source or program may need it" in await Reading(url, slot="theirs").refusal()
+    assert await value(database, "SELECT confirmed_flush_lsn::text FROM pg_replication_slots") == before
+
+
+@limited
+async def test_a_slot_for_failover_stays_one_after_a_reset(url, database):
+    await database.execute(THINGS)
+    source = Reading(url, failover=True)
+    if database.info.server_version < 170_000:
+        assert "failover needs PostgreSQL 17" in await source.refusal()
+        return
+    for _ in range(2):
+        async with source:
+            await source.until(lambda: source.task.is_idle)
+        assert await value(database, "SELECT failover FROM pg_replication_slots")
+        source.ledger.stored.clear()
+        source.settings["failover"] = False
+
+
+@limited
+async def test_the_position_of_many_tables_is_stored_in_parts(url, database):
+    names = [f"t{number}" for number in range(30)]
+    await database.execute(
+        "".join(f"CREATE TABLE {it} (id int PRIMARY KEY); INSERT INTO {it} VALUES (1);" for it in names)
+    )
+    async with Reading(url, tables=names) as source:
+        await source.until(lambda: source.task.is_idle)
+        before = dict(source.ledger.stored)
+        await database.execute("INSERT INTO t3 VALUES (2)")
+        await source.has([[1], [2]], "t3")
+    assert [len(each) < 200 for key, each in source.ledger.stored.items() if each is not before[key]] == [True]
+    await database.execute("ALTER TABLE t7 ADD n int DEFAULT 5")
+    async with source:
+        await source.until(lambda: source.task.is_idle)
+    assert [topic for topic, _, _ in source.ledger.seen[30:]] == ["t3", "t7"]
+
+
+@limited
+async def test_values_for_a_schema_have_their_unchanged_columns(url, database):
+    await database.execute(f"{THINGS}; ALTER TABLE things ADD body text; UPDATE things SET body = {LARGE}")
+    body = await value(database, "SELECT body FROM things")
+    async with Reading(url, unchanged_columns="omit", use_schema=True) as source:
+        await source.has([[1, "early", body]])
+        await database.execute("UPDATE things SET note = 'late'")
+        await source.until(lambda: len(source.ledger.records) == 2)
+    assert source.table() == [[1, "late", body]]
+
+
 @pytest.mark.real_system
 @limited
 async def test_the_server_can_shut_down_without_ending_the_source_first(monkeypatch):

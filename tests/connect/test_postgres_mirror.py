@@ -1,14 +1,18 @@
 """Some histories of the differential test. `python -m tests.connect.mirror` runs hundreds."""
 
+import asyncio
+
 import pytest
 
 import ottla.client as sdk
 from ottla.client.testing import cluster
+from ottla.connect.tasks.ledger import forget_positions
 from tests.connect.postgres_server import server
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
-from tests.connect.mirror.runs import Run, small_steps
+from tests.connect.mirror.runs import Connector, Run, small_steps
+from tests.connect.test_postgres_guest import THINGS, session
 
 pytestmark = pytest.mark.real_system
 
@@ -17,6 +21,21 @@ pytestmark = pytest.mark.real_system
 def systems():
     with server() as postgres, cluster() as servers:
         yield postgres, servers
+
+
+async def test_a_source_with_an_administrators_publication_has_its_slot_after_a_reset(systems):
+    postgres, servers = systems
+    settings = {"use": "postgres-source", "url": postgres.url, "tables": "things", "slot": "given"}
+    async with sdk.connect(servers) as client, session(postgres.url) as database:
+        await database.execute(f"{THINGS}; CREATE PUBLICATION given FOR TABLE things")
+        for name in ("first", "first", "second"):
+            source = Connector(client, name, settings)
+            source.start()
+            while source.refusal is None and not (source.task and source.task.is_idle):
+                await asyncio.sleep(0.01)
+            await source.stop()
+            assert (source.refusal is None) == (name == "first")
+            await forget_positions(client, name)
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(each, marks=pytest.mark.slow) for each in range(6, 100))])

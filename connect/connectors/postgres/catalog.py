@@ -82,7 +82,7 @@ class NamePattern(NamedTuple):
 
     parts: tuple[str, ...]  # as regular expressions that Python and PostgreSQL read alike
     text: str
-    is_literal: bool
+    names: tuple[str, ...] | None  # if it has no wildcard
 
     @classmethod
     def parse(cls, text: str, count: int = 2) -> "NamePattern":
@@ -91,26 +91,22 @@ class NamePattern(NamedTuple):
         is_quoted = '"' in text and re.fullmatch(rf'(?:(?:{quoted}|[^".]+)(?:\.(?!$)|$)){{1,{count}}}', text)
         parts = re.findall(rf'{quoted}|[^".]+', text) if is_quoted else text.rsplit(".", count - 1)
         parts = ["public", *parts] if len(parts) < count else [parts[0] or "public", *parts[1:]]
-        expressions, is_literal = [], True
+        expressions, names, is_literal = [], [], True
         for part in parts:
             if is_quoted and part.startswith('"'):
-                expressions.append(re.escape(part[1:-1].replace('""', '"')))
+                names.append(part[1:-1].replace('""', '"'))
+                expressions.append(re.escape(names[-1]))
             else:
+                names.append(part)
                 expressions.append("".join({"*": ".*", "?": "."}.get(each) or re.escape(each) for each in part))
                 is_literal = is_literal and not {"*", "?"} & set(part)
-        return cls(tuple(expressions), ".".join(parts), is_literal)
+        return cls(tuple(expressions), ".".join(names), tuple(names) if is_literal else None)
 
     def matches(self, *names: str) -> bool:
         """Whether the first parts match these names."""
+        if self.names is not None:
+            return self.names[: len(names)] == names
         return all(re.fullmatch(part, name, re.DOTALL) for part, name in zip(self.parts, names, strict=False))
-
-    @property
-    def condition(self) -> sql.Composable:
-        """The condition for a table ``c`` in the schema ``n``. Wildcards match neither partitions nor views."""
-        found = sql.SQL("n.nspname ~ {} AND c.relname ~ {}").format(*(f"^{part}$" for part in self.parts))
-        ordinary = " AND c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'"
-        ordinary += " AND n.nspname NOT IN ('pg_catalog', 'information_schema') AND c.relname !~ '^ottla_connect_'"
-        return found if self.is_literal else found + sql.SQL(ordinary)
 
 
 _TABLES = """
@@ -150,6 +146,11 @@ SELECT coalesce(json_agg(json_build_array(
 ) ORDER BY c.oid), '[]')::text
 FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace
 """
+_MATCHED = """
+n.nspname ~ {} AND c.relname ~ {} AND c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
+AND n.nspname NOT IN ('pg_catalog', 'information_schema') AND c.relname !~ '^ottla_connect_'
+"""
+"""Wildcards match neither partitions nor views, nor the tables of sinks."""
 _LABELS = """
 WITH RECURSIVE parts AS (
     SELECT a.atttypid AS oid UNION SELECT part FROM parts JOIN pg_type t USING (oid), unnest(
@@ -192,7 +193,13 @@ async def read_tables(session: Session, condition: sql.Composable, publication: 
 
 def any_of(patterns: Sequence[NamePattern]) -> sql.Composable:
     """Return the condition for tables that match one of these patterns."""
-    return sql.SQL(" OR ").join(sql.SQL("({})").format(pattern.condition) for pattern in patterns)
+    names = [each.names for each in patterns if each.names is not None]
+    listed = "c.oid IN (SELECT c.oid FROM ROWS FROM (unnest({}::name[]), unnest({}::name[])) given(schema, name) "
+    listed += "JOIN pg_namespace n ON nspname = schema JOIN pg_class c ON relnamespace = n.oid AND relname = name)"
+    found = [sql.SQL(listed).format([name[0] for name in names], [name[1] for name in names])] if names else []
+    wildcards = (each.parts for each in patterns if each.names is None)
+    found += (sql.SQL(_MATCHED).format(f"^{schema}$", f"^{table}$") for schema, table in wildcards)
+    return sql.SQL(" OR ").join(found)
 
 
 def with_oid(oid: int) -> sql.Composable:

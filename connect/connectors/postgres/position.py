@@ -8,17 +8,23 @@ replace all earlier ones as a new generation (see ``table_headers``). A needless
 
 import base64
 import zlib
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from ottla.client import ConfigError
+
+from ...model import SplitPosition
 from .messages import as_lsn, position_of
 from .selection import Publication, Table
 
 WHOLE = 0
 """In ``TableState.copies``: all rows, as opposed to those of one partition."""
+INLINE_MAX, PARTS = 20, 64
+"""The states of more tables than the first number are stored in so many parts."""
 DIGEST = 4
 UNSENT, EXCLUDED = "....", "----"
 """In ``TableState.columns``, in place of the digest of a type: the column is in no record."""
@@ -97,22 +103,52 @@ class Checkpoint(NamedTuple):
 
 
 class PositionCodec:
-    """Writes checkpoints as JSON. Tables change seldom, so their part is reused."""
+    """Writes checkpoints as JSON. Tables change seldom, so their text is reused, and parts are not stored again."""
 
     def __init__(self, origin: Origin) -> None:
         self._origin = msgspec.to_builtins(origin)
         self._tables: Mapping[str, TableState] | None = None
-        self._part: dict[str, Any] = {}
+        self._groups: list[dict[str, TableState]] = []
+        self._parts: list[dict[str, Any]] = []
 
     def encode(self, checkpoint: Checkpoint) -> dict[str, Any]:
-        """Return a position. ``copied`` has True for each table that is copied, or the last key of its copy."""
+        """Return a position."""
         if checkpoint.tables is not self._tables:
-            tables = self._tables = checkpoint.tables
-            copied = {name: it.after or True for name, it in tables.items() if it.oid and (it.after or not it.copies)}
-            states = {name: replace(state, after=None) for name, state in tables.items()}
-            self._part = msgspec.json.decode(msgspec.json.encode({"copied": copied, "tables": states})) | self._origin
+            self._tables = checkpoint.tables
+            count = 1 if len(self._tables) <= INLINE_MAX else PARTS
+            groups: list[dict[str, TableState]] = [{} for _ in range(count)]
+            for name, state in self._tables.items():
+                groups[zlib.crc32(name.encode()) % count][name] = state
+            self._parts = [
+                self._parts[number] if len(self._groups) == count and group == self._groups[number] else _encoded(group)
+                for number, group in enumerate(groups)
+            ]
+            self._groups = groups
         counted = {"changes": checkpoint.changes} if checkpoint.changes else {}
-        return {"lsn": as_lsn(checkpoint.lsn), **counted, **self._part}
+        position = {"lsn": as_lsn(checkpoint.lsn), **counted, **self._origin}
+        if len(self._parts) == 1:
+            return position | self._parts[0]
+        split = SplitPosition(position, parts=len(self._parts))
+        split.parts = self._parts
+        return split
+
+
+def _encoded(tables: Mapping[str, TableState]) -> dict[str, Any]:
+    """Return tables as JSON. ``copied`` has True for each one that is copied, or the last key of its copy."""
+    copied = {name: it.after or True for name, it in tables.items() if it.oid and (it.after or not it.copies)}
+    states = {name: replace(state, after=None) for name, state in tables.items()}
+    found: dict[str, Any] = msgspec.json.decode(msgspec.json.encode({"copied": copied, "tables": states}))
+    return found
+
+
+def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Return a position with its parts, which are among all ``stored`` positions. Raises ConfigError."""
+    if "parts" not in position:
+        return position
+    parts = [each for each in stored if "lsn" not in each]
+    if len(parts) != position["parts"]:
+        raise ConfigError("parts of the position are missing.", hint="Run: ottla connect offsets NAME --reset")
+    return {**position, **{key: dict(ChainMap(*(part[key] for part in parts))) for key in ("copied", "tables")}}
 
 
 def origin_of(position: Mapping[str, Any], slot: str) -> Origin:

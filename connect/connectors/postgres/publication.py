@@ -107,11 +107,12 @@ async def drop_publication(session: Session, name: str) -> None:
 class Slot(NamedTuple):
     """A replication slot."""
 
-    is_ours: bool  # whether it is one of pgoutput in this database
+    is_local: bool  # whether it is one of pgoutput in this database
     process: int | None  # that reads it
     confirmed: int
     is_lost: bool
     held_bytes: int | None
+    has_failover: bool
 
 
 async def read_slot(session: Session, name: str) -> Slot | None:
@@ -119,18 +120,18 @@ async def read_slot(session: Session, name: str) -> Slot | None:
     found = await session.row(
         "SELECT (plugin = 'pgoutput' AND database = current_database()) IS TRUE, active_pid, "
         "coalesce(confirmed_flush_lsn::text, '0/0'), wal_status = 'lost', pg_wal_lsn_diff(CASE WHEN "
-        "pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn)::int8 "
-        "FROM pg_replication_slots WHERE slot_name = %s",
+        "pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn)::int8, "
+        "(to_jsonb(s) -> 'failover' = 'true') IS TRUE FROM pg_replication_slots s WHERE slot_name = %s",
         name,
     )
-    return None if found is None else Slot(found[0], found[1], position_of(found[2]), bool(found[3]), found[4])
+    return None if found is None else Slot(found[0], found[1], position_of(found[2]), bool(found[3]), *found[4:])
 
 
 async def free_slot(session: Session, name: str) -> Slot | None:
     """Return a slot once the server has noticed that its last connection has ended. Raises OttlaError."""
     until_s = asyncio.get_running_loop().time() + FREE_S
     while (slot := await read_slot(session, name)) is not None:
-        if not slot.is_ours:
+        if not slot.is_local:
             raise ConfigError(f"the slot {name} belongs to another database or program.", hint="Set another slot.")
         if slot.process is None:
             break
@@ -177,6 +178,6 @@ async def check_free_slots(session: Session) -> None:
 async def drop_slot(session: Session, name: str) -> None:
     """Remove a slot of this database, if there is one. Raises OttlaError if a connection reads it."""
     slot = await read_slot(session, name)
-    if slot is not None and slot.is_ours and await free_slot(session, name) is not None:
+    if slot is not None and slot.is_local and await free_slot(session, name) is not None:
         await session.execute("SELECT pg_drop_replication_slot(%s)", name)
         log.info("The replication slot %s is dropped.", name)

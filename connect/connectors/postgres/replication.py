@@ -77,6 +77,10 @@ class Replication:
         lines = (line.split() for line in (result.get_value(0, 1) or b"").decode(errors="replace").splitlines())
         return next((position_of(line[1]) for line in lines if line[:1] == [str(timeline)]), None)
 
+    async def enable_failover(self, slot: str) -> None:
+        """Let standbys synchronize a slot. It needs PostgreSQL 17."""
+        await self._session.execute(f'ALTER_REPLICATION_SLOT "{slot}" (FAILOVER true)')
+
     async def create_slot(self, name: str) -> None:
         """Create a slot. The server waits for all open transactions that have written."""
         command = f'CREATE_REPLICATION_SLOT "{name}" LOGICAL pgoutput NOEXPORT_SNAPSHOT'

@@ -74,10 +74,13 @@ class Selection:
     def tables(self, catalog: Mapping[int, CatalogTable]) -> dict[str, Table]:
         """Return the chosen tables by name. Children by inheritance are tables of their own."""
         children = _children(catalog)
+        named: dict[tuple[str, ...], CatalogTable] = {(each.schema, each.name): each for each in catalog.values()}
         found: dict[str, Table] = {}
         for pattern in self.patterns:
-            matched = [each for each in catalog.values() if pattern.matches(each.schema, each.name)]
-            left = [each for each in matched if pattern.is_literal or not each.is_partition]
+            if pattern.names is not None:
+                left = [named[pattern.names]] if pattern.names in named else []
+            else:
+                left = [it for it in catalog.values() if not it.is_partition and pattern.matches(it.schema, it.name)]
             while left:
                 entry = left.pop(0)
                 if any(each.matches(entry.schema, entry.name) for each in self.excluded_tables):
@@ -120,8 +123,8 @@ class Selection:
 
     def missing(self, catalog: Mapping[int, CatalogTable]) -> list[NamePattern]:
         """Return the names without wildcards that no table has."""
-        literals = (pattern for pattern in self.patterns if pattern.is_literal)
-        return [each for each in literals if not any(each.matches(it.schema, it.name) for it in catalog.values())]
+        named = {(each.schema, each.name) for each in catalog.values()}
+        return [each for each in self.patterns if each.names is not None and each.names not in named]
 
     def unused_exclusions(self, tables: Mapping[str, Table]) -> list[NamePattern]:
         """Return the items of ``exclude_columns`` that match no column."""

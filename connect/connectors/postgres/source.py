@@ -8,7 +8,6 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Literal
 
-import msgspec
 import psycopg
 from msgspec.structs import replace
 
@@ -17,6 +16,7 @@ from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
 from ...connector import Source
 from ...model import Item, Items, Position, Waiting
 from ...secrets import Secret
+from ...tasks.encoding import unit_key
 from ...tasks.ledger import OFFSETS
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
@@ -25,7 +25,7 @@ from .connection import OPTIONS, Blocked, Session, connected
 from .envelope import Envelope
 from .messages import position_of
 from .pieces import read_status
-from .position import Checkpoint, Origin, Policy, PositionCodec, checkpoint_of, origin_of, state_of
+from .position import Checkpoint, Origin, Policy, PositionCodec, checkpoint_of, joined, origin_of, state_of
 from .replication import Replication
 from .row_changes import RowChange
 from .selection import Selection, Table
@@ -74,6 +74,8 @@ class PostgresSource(Source):
     """A label for each table, such as ``{orders = "2026-12-26"}``. A table is copied again when its label changes."""
     snapshots_replace: bool = False
     """Whether such a copy begins a generation, so that sinks also delete the rows that the table does not have."""
+    failover: bool = False
+    """Whether standbys synchronize the slot, so that the source goes on after a failover. It needs PostgreSQL 17."""
     timeout_s: float = 60.0
     """The source connects again if the server is silent for so many seconds."""
 
@@ -102,6 +104,8 @@ class PostgresSource(Source):
             raise ConfigError(
                 f"the server has wal_level={level}.", hint="Run: ALTER SYSTEM SET wal_level = logical; then restart it."
             )
+        if self.failover and session.version < 170_000:
+            raise ConfigError("failover needs PostgreSQL 17.")
 
     async def close(self) -> None:
         """See Connector.close."""
@@ -131,7 +135,9 @@ class PostgresSource(Source):
         """See Source.held_back."""
         async with aclosing(await self._connect()) as session:
             origin = await self._known_origin(session)
-            slot = await server.read_slot(session, self._given_slot if origin is None else origin.slot)
+            namesake = await server.read_publication(session, self._given_slot, self._comment)
+            unknown = "" if (namesake.comment or "").startswith(server.COMMENT) else self._given_slot
+            slot = await server.read_slot(session, unknown if origin is None else origin.slot)
             return None if slot is None else slot.held_bytes
 
     async def sample(self, unit: str) -> AsyncIterator[Items]:
@@ -147,6 +153,7 @@ class PostgresSource(Source):
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
         """Check the tables, the rights, the slot and the publication, and only then change anything."""
         assert self._session is not None
+        position = position and joined(position, self.stored_positions)
         origin = await self._new_origin(self._session) if position is None else origin_of(position, self.slot)
         stored = origin.publication
         origin = replace(origin, slot=self._given_slot or origin.slot, publication=self.publication or stored)
@@ -175,6 +182,9 @@ class PostgresSource(Source):
             await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
         if origin.publication != stored:
             start = start._replace(changes=0)  # another publication sends other changes
+        had_failover = slot is not None and slot.has_failover
+        if (self.failover or had_failover) and (position is None or not had_failover):
+            await replication.enable_failover(origin.slot)
         await replication.start(origin.slot, origin.publication, start.lsn)
         rows = 0 if position is None else position.get("rows", 0)
         changes = Changes(start, context.output, context.selection, context.types.known, rows)
@@ -200,12 +210,14 @@ class PostgresSource(Source):
         return self._session is not None and self._session.version >= 180_000
 
     async def _connect(self) -> Session:
-        return Session(await connected(self.url, OPTIONS), self.timeout_s)
+        return Session(
+            await connected(self.url, f"{OPTIONS} -c statement_timeout={int(self.timeout_s * 1000)}"), self.timeout_s
+        )
 
     async def _known_origin(self, session: Session) -> Origin | None:
         """Return the slot and the publication that are certainly those of this source."""
-        if self.stored_positions:
-            return origin_of(self.stored_positions[0], self.slot)
+        for position in (each for each in self.stored_positions if "lsn" in each):
+            return origin_of(position, self.slot)
         origin = await self._new_origin(session)
         found = await server.read_publication(session, origin.slot, self._comment)
         is_named = bool(self.connector_name) and origin.slot == server.named_slot(self.connector_name)
@@ -221,21 +233,21 @@ class PostgresSource(Source):
             return Origin(named, self.publication or own or await self._prepared(session, named))
         if own is not None:
             slot = await server.read_slot(session, own)
-            is_usable = re.fullmatch(r"[a-z0-9_]+", own) and (slot is None or slot.is_ours)
+            is_usable = re.fullmatch(r"[a-z0-9_]+", own) and (slot is None or slot.is_local)
             return Origin(own if is_usable else named, own)
         slot = await server.read_slot(session, server.SHARED)
         found = [await server.read_publication(session, name, "") for name in (server.SHARED, named)]
         if slot is None and not any(each.exists for each in found):
             return Origin(server.SHARED, server.SHARED)
-        if slot is not None and slot.is_ours and slot.process is None:
-            log.warning("Nobody reads the slot ottla now. Drop it if %s had it before a reset.", self.connector_name)
+        if slot is not None and slot.is_local and slot.process is None and found[0].comment is None:
+            log.warning("%s gets a new slot. The slot ottla keeps the log, and is not read now.", self.connector_name)
         return Origin(named, await self._prepared(session, named))
 
     async def _prepared(self, session: Session, named: str) -> str:
         """Return the publication ``ottla`` if an administrator has prepared it for these tables, or else ``named``."""
         found = await server.read_publication(session, server.SHARED, self._comment)
         slot = await server.read_slot(session, server.SHARED)
-        is_taken = (slot is not None and slot.is_ours) or (found.comment or "").startswith(server.COMMENT)
+        is_taken = (slot is not None and slot.is_local) or (found.comment or "").startswith(server.COMMENT)
         if is_taken or (await server.read_publication(session, named, self._comment)).exists:
             return named
         tables = await read_tables(session, any_of([NamePattern.parse(each) for each in self.tables]), server.SHARED)
@@ -246,9 +258,8 @@ class PostgresSource(Source):
         database = self._session.connection.info.dbname
         envelope = partial(Envelope, source=self.connector_name, database=database, decimals=self.decimals)
         is_rows = self.format == "rows"
-        reads = (
-            is_rows and not origin.upgraded if self.unchanged_columns == "auto" else self.unchanged_columns == "read"
-        )
+        reads = self.unchanged_columns == "read" or (is_rows and self.uses_schema)
+        reads |= self.unchanged_columns == "auto" and is_rows and not origin.upgraded
         output = Output(
             self.connector_name, self.topic, origin.upgraded, None if is_rows else envelope, self.column_types, reads
         )
@@ -274,11 +285,12 @@ class PostgresSource(Source):
             if start is None or (subject in named and subject not in start.tables):
                 raise ConfigError(problem.reason, hint=problem.hint)
         for pattern in selection.unused_exclusions(survey.tables):
-            if start is None and pattern.is_literal:
+            if start is None and pattern.names is not None:
                 raise ConfigError(f"exclude_columns has {pattern.text}, which is no column of the tables.")
             log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
         entries = [table.entry for table in survey.tables.values()]
-        for pattern in (*selection.patterns, *map(NamePattern.parse, self.snapshots)):
+        wildcards = (pattern for pattern in selection.patterns if pattern.names is None)
+        for pattern in (*wildcards, *map(NamePattern.parse, self.snapshots)):
             if not any(pattern.matches(entry.schema, entry.name) for entry in entries):
                 log.warning("%s: %s matches no table that the source reads.", name, pattern.text)
         if survey.publication.omitted:
@@ -299,7 +311,7 @@ class PostgresSource(Source):
         session, found = self._session, survey.publication
         refusal = ConfigError if self._given_slot or self.publication else OttlaError
         slot = await server.read_slot(session, origin.slot)
-        if slot is not None and not slot.is_ours:
+        if slot is not None and not slot.is_local:
             raise refusal(f"the slot {origin.slot} belongs to another database or program.", hint=OWN)
         slot = await server.free_slot(session, origin.slot)
         namesake = await server.read_publication(session, origin.slot, self._comment)
@@ -307,11 +319,16 @@ class PostgresSource(Source):
             if (each.comment or "").startswith(server.COMMENT) and each.comment != self._comment:
                 other = (each.comment or "").removeprefix(server.COMMENT)
                 raise refusal(f"the slot and the publication {each.name} belong to the source {other}.", hint=OWN)
+        is_own = (namesake.exists and namesake.is_ours) or origin.slot == server.named_slot(self.connector_name)
         if slot is None:
             await server.check_free_slots(session)
-        elif self._client is not None and not (namesake.exists and namesake.is_ours):
-            for name in await _readers(self._client, system, origin.slot) - {self.connector_name}:
-                raise ConfigError(f"the slot {origin.slot} belongs to the source {name!r}.", hint=OWN)
+        elif not is_own and not (
+            self._client and await _had_slot(self._client, self.connector_name, system, origin.slot)
+        ):
+            raise refusal(
+                f"the slot {origin.slot} exists, and another source or program may need it.",
+                hint=f"Set another slot, or run: SELECT pg_drop_replication_slot('{origin.slot}')",
+            )
         if not found.exists and not await session.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
             raise ConfigError(
                 f"the user of url may not create the publication {found.name}.",
@@ -390,13 +407,13 @@ def _label(labels: Mapping[NamePattern, str], table: Table) -> str:
     return ",".join(label for name, label in labels.items() if name.matches(table.entry.schema, table.entry.name))
 
 
-async def _readers(client: Client, system: str, slot: str) -> set[str]:
-    """Return the connectors whose stored positions are in a slot."""
-    positions: dict[bytes, bytes | None] = {}
+async def _had_slot(client: Client, connector: str, system: str, slot: str) -> bool:
+    """Whether the last position in a slot is that of this connector, before its reset."""
+    key, last = unit_key(connector, ""), None
+    wanted = b'"slot":"%b"' % slot.encode(), b'"system":"%b"' % system.encode()
     with suppress(TopicNotFound):
         async with client.consumer(OFFSETS) as consumer:
             async for record in consumer.read_to_end():
-                positions[record.key or b""] = record.value
-    wanted = b'"slot":"%b"' % slot.encode(), b'"system":"%b"' % system.encode()
-    keys = (key for key, value in positions.items() if value and all(part in value for part in wanted))
-    return {msgspec.json.decode(key)[0] for key in keys}
+                if record.value and all(part in record.value for part in wanted):
+                    last = max(last or (0, False), (record.timestamp_ms, record.key == key))
+    return last is not None and last[1]

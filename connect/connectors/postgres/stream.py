@@ -15,7 +15,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -134,6 +134,7 @@ class Stream:
         self._reader = context.reader()
         self._survey: Survey | None = None
         self._snapshot: Snapshot | None = None  # with which the catalog was read; None if it must be read again
+        self._settled: tuple[Survey, Mapping[str, TableState]] | None = None  # the last ones that have agreed
         self._migration: Migration | None = None
         self._reading: asyncio.Task[None] | None = None
         self._blocked: dict[str, tuple[str, float]] = {}  # for each activity, what it waits for, and since when
@@ -294,7 +295,10 @@ class Stream:
             took_s = time.monotonic() - began_s
             survey = await self._published(survey)
             self._learn(survey)
-            if not self._context.reconciled(survey, changes.states, status.time_us):
+            if self._settled == (survey, changes.states) or not self._context.reconciled(
+                survey, changes.states, status.time_us
+            ):
+                self._settled = survey, changes.states
                 self._migration = None
             elif self._migration is None or self._migration.survey != survey:
                 self._migration = Migration(survey, await watermark(self._session), status.time_us)
@@ -387,15 +391,17 @@ class Stream:
 
     # --- rows --------------------------------------------------------------------------------------------------------
 
-    def _to_copy(self) -> list[Table]:
-        usable = {} if self._survey is None else self._survey.usable
-        return [usable[name] for name, state in self._changes.states.items() if state.copies and name in usable]
+    def _to_copy(self) -> Iterator[Table]:
+        survey = self._survey
+        for name, state in self._changes.states.items():
+            if state.copies and survey is not None and name in survey.tables and name not in survey.problems:
+                yield survey.tables[name]
 
     def _can_copy(self) -> bool:
         changes = self._changes
         if changes.piece is not None or self._migration is not None or changes.has_diverged:
             return False
-        return any(state.copies for state in changes.states.values()) and bool(self._to_copy())
+        return next(self._to_copy(), None) is not None
 
     async def _read_piece(self, asked: asyncio.Event) -> None:
         """Read a piece of the first table that is not blocked."""
