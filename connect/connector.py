@@ -89,6 +89,8 @@ class Sink(Connector):
     """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
+    writes_rows = False
+    """Whether records with a schema come with all their fields, and the headers ``ottla.unset`` and ``ottla.blobs``."""
     only_appends = False
     """Whether no record ever replaces an earlier one in the destination."""
     merges_partitions = True

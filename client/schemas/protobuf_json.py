@@ -1,5 +1,6 @@
 """Messages of Protobuf as JSON and back, by their descriptors from the registry."""
 
+import json
 from base64 import b64decode
 from collections.abc import Callable
 from functools import cache, lru_cache
@@ -8,7 +9,7 @@ from typing import Any
 from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
-from google.protobuf.json_format import MessageToJson, Parse, ParseError
+from google.protobuf.json_format import MessageToDict, MessageToJson, Parse, ParseError
 from google.protobuf.message import EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
@@ -19,13 +20,43 @@ from .registry import KnownSchema
 
 def shown(content: bytes, written: KnownSchema) -> bytes:
     """Return a message as JSON. Raises an error if the bytes are none."""
+    return str(MessageToJson(_message(content, written), preserving_proto_field_name=True, indent=None)).encode()
+
+
+def shown_row(content: bytes, written: KnownSchema) -> tuple[bytes, list[str], list[str]]:
+    """Return a message as JSON with all its fields, the names of those with bytes, and of those that are not set."""
+    message = _message(content, written)
+    row = MessageToDict(message, preserving_proto_field_name=True)
+    if message.DESCRIPTOR.file.package == "google.protobuf":  # these have their own JSON forms
+        return json.dumps(row).encode(), [], []
+    defaults, binary = _fields(message.__class__)
+    unset = [name for name in defaults if name not in row]
+    row = defaults | row
+    return json.dumps(row).encode(), [name for name in binary if row[name] is not None], unset
+
+
+@lru_cache(maxsize=100)
+def _fields(kind: Any) -> tuple[dict[str, Any], list[str]]:
+    """Return the JSON value of each field if it is not set, and the fields with bytes."""
+    zeros = MessageToDict(kind(), always_print_fields_with_no_presence=True, preserving_proto_field_name=True)
+    fields = kind.DESCRIPTOR.fields
+    binary = [
+        field.name
+        for field in fields
+        if field.type == field.TYPE_BYTES
+        or getattr(field.message_type, "full_name", "") == "google.protobuf.BytesValue"
+        if zeros.get(field.name) != []
+    ]
+    return {field.name: zeros.get(field.name) for field in fields}, binary
+
+
+def _message(content: bytes, written: KnownSchema) -> Any:
     count, at = decode_varint(content, 0)
     place = []
     for _ in range(count):
         index, at = decode_varint(content, at)
         place.append(index)
-    message = _class_of(written, tuple(place) or (0,)).FromString(content[at:])
-    return str(MessageToJson(message, preserving_proto_field_name=True, indent=None)).encode()
+    return _class_of(written, tuple(place) or (0,)).FromString(content[at:])
 
 
 def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:

@@ -1,8 +1,9 @@
 """Shows records as people read them: those with a schema as JSON, and all others as they are."""
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -25,16 +26,27 @@ class Readable(NeedsCluster[bytes]):
         """See NeedsCluster.plain."""
         return FunctionCodec(bytes, bytes)
 
-    def bound(self, cluster: Cluster, what: str) -> ClusterCodec[bytes]:
+    def bound(self, cluster: Cluster, what: str) -> "ReadableCodec":
         """See NeedsCluster."""
-        return _ReadableCodec(Registry(cluster))
+        return ReadableCodec(Registry(cluster))
 
 
-class _ReadableCodec(ClusterCodec[bytes]):
+class Row(NamedTuple):
+    """A key or value as JSON for a table. ``blobs`` names the fields with bytes, and ``unset`` those with defaults."""
+
+    data: bytes | None
+    blobs: Sequence[str] = ()
+    unset: Sequence[str] = ()
+
+
+class ReadableCodec(ClusterCodec[bytes]):
+    """Decodes records by the schemas that it has learned."""
+
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
 
     def for_topic(self, topic: str) -> Any:
+        """See ClusterCodec."""
         raise NotImplementedError("this codec only reads")
 
     async def learn(self, contents: Iterable[bytes | None]) -> bool:
@@ -58,6 +70,39 @@ class _ReadableCodec(ClusterCodec[bytes]):
             return shown(data[PREFIX_SIZE:], written)
         except Exception:  # foreign bytes that happen to begin like a record with a schema
             return data
+
+    def row(self, data: bytes | None) -> Row:
+        """Like ``decode``, but with the fields that Protobuf omits, and with NaN and infinities as texts."""
+        schema_id = None if data is None else id_in(data)
+        written = None if schema_id is None else self._registry.schema(schema_id)
+        if data is None or written is None:
+            return Row(data)
+        try:
+            return _row(data[PREFIX_SIZE:], written)
+        except Exception:  # as in decode
+            return Row(data)
+
+
+def _row(content: bytes, written: KnownSchema) -> Row:
+    if written.kind == "PROTOBUF":
+        from .protobuf_json import shown_row
+
+        return Row(*shown_row(content, written))
+    if written.kind != "AVRO":
+        return Row(shown(content, written))
+    from .avro import AvroFormat
+
+    found = AvroFormat(None, "").decode(content, written)
+    if not isinstance(found, dict):
+        return Row(msgspec.json.encode(found))
+    data = msgspec.json.encode({name: _with_number_words(value) for name, value in found.items()})
+    return Row(data, [name for name, value in found.items() if isinstance(value, bytes)])
+
+
+def _with_number_words(value: Any) -> Any:
+    if isinstance(value, float) and not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+    return list(map(_with_number_words, value)) if isinstance(value, list) else value
 
 
 def shown(content: bytes, written: KnownSchema) -> bytes:

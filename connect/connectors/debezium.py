@@ -28,6 +28,8 @@ DECIMALS = "ottla.decimals"
 """The header with the source's ``decimals``, unless that is ``precise``."""
 UNAVAILABLE = "ottla.unavailable"
 """The header with a JSON list of the columns that have a placeholder, which tells them from equal values."""
+TYPES = "ottla.types"
+"""The header that ``row_record`` adds for an embedded schema: a JSON object with the PostgreSQL type of each field."""
 TRUNCATE_KEY = '{"__ottla.truncate":true}'
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 
@@ -143,6 +145,10 @@ def _row_record(record: Record, types: "_Types") -> Record:
         unavailable = parse_names(header(record.headers, UNAVAILABLE) or b"[]")
     else:
         unavailable = tuple(name for name, value in message.after.items() if value in ALL_PLACEHOLDERS)
+        if unavailable:
+            headers += ((UNAVAILABLE, msgspec.json.encode(unavailable)),)
+        if column_types := _column_types(schema):
+            headers += ((TYPES, column_types),)
     embedded = _embedded(schema, "after")
     row = {name: types.read(name, value, embedded) for name, value in message.after.items() if name not in unavailable}
     if nulls := [name for name, value in row.items() if type(value) is msgspec.Raw and bytes(value).strip() == b"null"]:
@@ -277,6 +283,33 @@ def _embedded(schema: bytes, field: str | None) -> dict[str, Encoding] | None:
     if struct is not None and field is not None:
         struct = next((inner for inner in struct.fields if inner.field == field), None)
     return None if struct is None else {column.field: _described(column) for column in struct.fields}
+
+
+COLUMN_TYPES = {
+    **{name: name for name in ("boolean", "text", "date", "interval", "point")},
+    **dict.fromkeys(("bit", "varbit"), "text"),
+    "number": "bigint",
+    "float": "double precision",
+    "decimal": "numeric",
+    "bytes": "bytea",
+    "json": "jsonb",
+    "time": "time without time zone",
+    "timetz": "time with time zone",
+    "timestamp": "timestamp without time zone",
+    "timestamptz": "timestamp with time zone",
+}
+"""A type that holds all values of an encoding."""
+
+
+@lru_cache(maxsize=256)
+def _column_types(schema: bytes) -> bytes | None:
+    """Return the header ``ottla.types`` for the schema of an envelope."""
+    types = {
+        name: COLUMN_TYPES[encoding.name] + "[]" * encoding.is_array
+        for name, encoding in (_embedded(schema, "after") or {}).items()
+        if encoding.name in COLUMN_TYPES
+    }
+    return msgspec.json.encode(types) if types else None
 
 
 def _described(schema: Schema) -> Encoding:

@@ -8,14 +8,16 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import accumulate
 
+import msgspec
+
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
 from ottla.client.cluster.callbacks import CallbackFailed
 from ottla.client.group.positions import has_backlog, has_unfinished
-from ottla.client.schemas.readable import Readable
-from ottla.client.serializers import ClusterCodec
+from ottla.client.schemas.readable import Readable, ReadableCodec, Row
 
 from ..connector import Sink
-from ..model import Bad, Batch, Columns, Record
+from ..model import Bad, Batch, Columns, Headers, Record
+from ..table_headers import BLOBS, UNSET
 from .dead_letters import bury
 from .ledger import OFFSETS
 from .progress import Progress
@@ -36,10 +38,10 @@ class GroupInputs:
     """See SinkInputs. ``readable`` turns records with a schema into JSON, which all sinks understand."""
 
     def __init__(
-        self, consumer: GroupConsumer[bytes, bytes], sink: Sink, readable: ClusterCodec[bytes] | None = None
+        self, consumer: GroupConsumer[bytes, bytes], sink: Sink, readable: ReadableCodec | None = None
     ) -> None:
         self._consumer = consumer
-        self._readable = readable
+        self._readable, self._writes_rows = readable, sink.writes_rows
         self._batches = self._column_batches(sink)
         self._bytes_max = sink.batch_bytes
         self._left: Sequence[Columns] = ()
@@ -67,6 +69,12 @@ class GroupInputs:
         codec = self._readable
         if codec is None or not await codec.learn((*columns.keys, *columns.values)):
             return columns
+        if self._writes_rows:
+            key_rows, rows = list(map(codec.row, columns.keys)), list(map(codec.row, columns.values))
+            headers = list(map(_row_headers, columns.headers, key_rows, rows))
+            return columns._replace(
+                keys=[key.data for key in key_rows], values=[row.data for row in rows], headers=headers
+            )
         keys, values = (
             [None if data is None else codec.decode(data) for data in column]
             for column in (columns.keys, columns.values)
@@ -81,6 +89,11 @@ class GroupInputs:
         """See SinkInputs.commit."""
         owned = self._consumer.assignment
         await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
+
+
+def _row_headers(headers: Headers, key: Row, value: Row) -> Headers:
+    described = (BLOBS, list(dict.fromkeys((*key.blobs, *value.blobs)))), (UNSET, value.unset)
+    return (*headers, *((name, msgspec.json.encode(fields)) for name, fields in described if fields))
 
 
 class CheckedInputs(GroupInputs):

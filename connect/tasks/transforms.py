@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ..model import Record
-from ..table_headers import BLOBS, KEY, NULLS, TABLE, header, parse_names, parse_table
+from ..table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
 from .encoding import encoded
 
 log = logging.getLogger("ottla.connect")
@@ -38,7 +38,7 @@ def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
     corrector = _HeaderCorrector(renames)
 
     def apply(record: Record) -> Iterable[Record]:
-        is_row = bool(record.headers) and any(name in (KEY, TABLE, NULLS, BLOBS) for name, _ in record.headers)
+        is_row = bool(record.headers) and any(name in (KEY, TABLE, NULLS, BLOBS, UNSET) for name, _ in record.headers)
         before = (encoded(record.key), encoded(record.value)) if is_row else None
         records = [copy(record)]  # the original is still needed, and may come again
         for function in functions:
@@ -64,7 +64,7 @@ class _HeaderCorrector:
         new_value, has_key = encoded(made.value), encoded(made.key) == key
         if has_key and new_value == value and value is not None:
             return
-        given = {name: text for name in (KEY, TABLE, NULLS, BLOBS) if (text := header(origin.headers, name))}
+        given = {name: text for name in (KEY, TABLE, NULLS, BLOBS, UNSET) if (text := header(origin.headers, name))}
         new: dict[str, Any] = {}
         if new_value != value or value is None:
             new = self._described(made, origin.topic, given, _fields(value), _fields(new_value))
@@ -101,6 +101,7 @@ class _HeaderCorrector:
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],
             TABLE: table and msgspec.structs.replace(table, columns=columns),
             NULLS: [kept[name] for name in nulls if name in kept],
+            UNSET: [kept[name] for name in parse_names(given.get(UNSET, b"[]")) if name in kept],
             BLOBS: list(dict.fromkeys([*(kept[name] for name in blobs if name in kept), *binary])),
         }
 

@@ -135,7 +135,7 @@ def upsert(table: Table, names: Sequence[str], select: str, key: Sequence[str]) 
 def _is_plain(table: Table, shape: Shape) -> bool:
     """Whether records of this shape mean no more than their JSON, and the primary key alone finds their rows."""
     is_exact = shape.table is not None and any(table.columns[name].is_ambiguous for name in table.primary_key)
-    has_more = shape.nulls or shape.blobs or shape.is_obsolete or is_exact
+    has_more = shape.nulls or shape.blobs or shape.is_obsolete or shape.unavailable or shape.unset or is_exact
     return not has_more and frozenset(table.primary_key) in table.arbiters
 
 

@@ -55,6 +55,16 @@ TABLE = """
          ) b WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped)
     FROM pg_class c WHERE c.oid = to_regclass(%s)
 """
+CASCADES = """
+    SELECT f.conname, n.nspname, c.relname, f.conrelid = f.confrelid,
+        (SELECT json_agg(json_build_array(a.attname, b.attname)) FROM unnest(f.conkey, f.confkey) k(child, parent)
+         JOIN pg_attribute a ON (a.attrelid, a.attnum) = (f.conrelid, k.child)
+         JOIN pg_attribute b ON (b.attrelid, b.attnum) = (f.confrelid, k.parent))
+    FROM pg_constraint f JOIN pg_class c ON c.oid = f.conrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+    WHERE f.confrelid = ?::bigint::oid AND f.confdeltype IN ('c', 'n', 'd')
+        AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = f.conparentid AND p.confrelid = f.confrelid)
+"""
+"""The foreign keys through which a DELETE in a table changes other rows."""
 HINTS = {
     "42501": "Grant the right to the user of url.",
     "25006": "Let url name the primary, and a user whose transactions may write.",
@@ -173,7 +183,7 @@ class PostgresTables:
     def converter(self, column: Column, name: str, shape: Shape) -> Converter:
         """See Database.converter."""
         declared, is_sqlite = shape.types.get(name, ""), shape.dialect == "sqlite"
-        if name in shape.blobs:
+        if shape.has_bytes(name, is_binary=column.type == "bytea"):
             return lambda value: b'"\\\\x%b"' % msgspec.json.decode(value, type=bytes).hex().encode()
         if is_sqlite and column.type == "bytea":
             return lambda value: _unless_null(value, b'"\\\\x%b"' % text_of(value).encode().hex().encode())
@@ -238,9 +248,29 @@ class PostgresTables:
 
     async def delete_all(self, table: Table) -> None:
         """See Database.delete_all. TRUNCATE would need another right, block readers, and fail for a foreign key."""
+        await self._restrict(table)
         await self._run(f"DELETE FROM {qualified(table.name)}", of_rows=True)
         if table.has_row_security and not await self.is_empty(table):
             raise _no_policy(table, "DELETE")
+
+    async def _restrict(self, table: Table, rows: "_Rows | None" = None, match: str = "") -> None:
+        """Raise ConflictError if deleting these rows, or all, would delete or change others through a foreign key."""
+        cascades = await self.query(CASCADES, table.id) if table.is_referenced else []
+        if not cascades:
+            return
+        target, argument = f"{qualified(table.name)} t", rows.json() if rows else None
+        deleted = f"{target} JOIN {rows.source} ON {match}" if rows else target
+        # The lock makes other transactions wait with new references.
+        await self._run(f"SELECT count(*) FROM (SELECT FROM {deleted} FOR UPDATE OF t) locked", argument)
+        for constraint, schema, child, is_own, pairs in cascades:
+            refers = " AND ".join(f"c.{quoted(theirs)} = t.{quoted(ours)}" for theirs, ours in pairs)
+            columns = ", ".join(dict.fromkeys(f"t.{quoted(ours)}" for _, ours in pairs))
+            stays = (
+                " WHERE NOT EXISTS (SELECT FROM d WHERE (d.tableoid, d.ctid) = (c.tableoid, c.ctid))" if is_own else ""
+            )
+            select = f"SELECT 1 FROM d t JOIN {qualified(Name(schema, child))} c ON {refers}{stays} LIMIT 1"
+            if await self._run(f"WITH d AS (SELECT t.tableoid, t.ctid, {columns} FROM {deleted}) {select}", argument):
+                raise ConflictError(f"rows of {child} refer to a row of an earlier generation, by {constraint}")
 
     async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
         """See Database.keys."""
@@ -249,6 +279,8 @@ class PostgresTables:
     async def delete(self, table: Table, changes: Sequence[Change]) -> None:
         """See Database.delete."""
         rows = _Rows(table, [change.key for change in changes])
+        if changes[0].is_restricted:
+            await self._restrict(table, rows, rows.match(changes[0]))
         await self._run(f"DELETE FROM {rows.target} USING {rows.source} WHERE {rows.match(changes[0])}", rows.json())
         await self._check_policy(rows, rows.match(changes[0]), "DELETE")
 

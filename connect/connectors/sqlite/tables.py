@@ -171,12 +171,15 @@ class SqliteTables:
     def converter(self, column: Column, name: str, shape: Shape) -> Converter:
         """See Database.converter."""
         declared, kind, is_sqlite = shape.types.get(name, ""), affinity(column.type), shape.dialect == "sqlite"
+        has_bytes = shape.has_bytes(name, is_binary=kind == "BLOB")
+        if name not in shape.blobs:
+            declared = declared or shape.schema_type(name)
         is_json = declared in JSONS and not is_sqlite
         is_bytea = declared == "bytea" and not is_sqlite and kind != "TEXT"
         keeps_text = bool(declared) and sqlite_type(declared, shape.dialect) == "TEXT" and not is_sqlite
         is_float = declared in FLOATS and not is_sqlite
         takes_integers = kind in ("INTEGER", "NUMERIC") and not is_json
-        takes_texts = kind == "TEXT" and not is_json and name not in shape.blobs
+        takes_texts = kind == "TEXT" and not is_json and not has_bytes
 
         def convert(value: msgspec.Raw) -> Cell:
             data = bytes(value)
@@ -194,14 +197,14 @@ class SqliteTables:
                 return int(data == b"true")
             if data[0] != QUOTE:
                 return _number(data.decode(), kind, keeps_text, is_float)
-            if name in shape.blobs:
+            if has_bytes:
                 return msgspec.json.decode(data, type=bytes)
             text = text_of(data)
             if is_bytea:
                 return bytes.fromhex(text.removeprefix("\\x"))
             if is_sqlite and text in INFINITE and affinity(declared) == "REAL":
                 return float(text)
-            return _text(text, kind) if keeps_text else text
+            return _text(text, kind) if keeps_text else _numeric_text(text, kind)
 
         return convert
 
@@ -347,6 +350,16 @@ def _text(text: str, kind: str) -> str:
     """Return a text for a column of this affinity. Raises RoundedError if that would make another text of it."""
     if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not _is_integer(text, kind):
         raise RoundedError(text)
+    return text
+
+
+def _numeric_text(text: str, kind: str) -> str:
+    """Return a text that may be stored as a number. Raises RoundedError if that would be another number."""
+    if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text):
+        try:
+            _number(re.sub(r"^\+?0*(?=[0-9])", "", text.strip()), kind, keeps_text=False, is_float=False)
+        except (RoundedError, ArithmeticError):
+            raise RoundedError(text) from None
     return text
 
 

@@ -69,7 +69,7 @@ class Applier:
         return left
 
     async def _write(self, changes: Sequence[Change]) -> list[Change]:
-        for group in grouped([each for each in changes if each.deletes], lambda each: (*each.key, each.is_exact)):
+        for group in grouped([each for each in changes if each.deletes], _deletion):
             await self._database.delete(self._table, group)
         absent: list[Change] = []
         for group in grouped([each for each in changes if each.row is not None], _statement):
@@ -120,6 +120,10 @@ def _in_order(changes: dict[str, Change]) -> list[list[str]]:
         seen.add(key)
         parts[-1].append(identity)
     return parts
+
+
+def _deletion(change: Change) -> object:
+    return tuple(change.key), change.is_exact, change.is_restricted
 
 
 def _statement(change: Change) -> object:

@@ -12,6 +12,8 @@ from .records import RecordError, Row, Run, Shape, key_value, listed_key, named_
 
 NEVER_OMITTED = frozenset((*INTEGER_DIGITS, *FLOATS, "boolean", "date", "uuid"))
 """Values of these types are never stored out of line. If a record lacks one, a transform has removed it."""
+HAVE_EMPTY_TEXT = frozenset((*TEXTS, *JSONS, "bytea", "citext", "name"))
+"""For other types, such as ``uuid``, a string that Protobuf has not set is NULL."""
 
 
 class Keying(NamedTuple):
@@ -108,11 +110,39 @@ class Decoder:
             if absent and not self._shape.is_obsolete and (self.is_transformed or not lacks):
                 self._warn(f"records lack {', '.join(absent)}, so new rows of {self._table.name} get the default")
                 lacks = ()
+            for name in self._shape.unavailable:
+                column = self._table.column(name)
+                if column is None or not (column.is_generated or column.name in (*present, *lacks)):
+                    lacks += (column.name if column else name,)
             self._layouts[fields] = lacks, {name: present[name] for name in self._key if name in present}
         return self._layouts[fields]
 
+    def _with_unset_fields(self, row: Row, key: bytes | None) -> Row:
+        """Return a row without those defaults of Protobuf for which the table has no place."""
+        row = dict(row)
+        for name in filter(row.__contains__, self._shape.unset):
+            column = self._table.column(name)
+            if column is None:
+                if not self.adds_columns:
+                    del row[name]
+                continue
+            if bytes(row[name]) == b'""' and self._database.key_type(column).split("(")[0] not in HAVE_EMPTY_TEXT:
+                row[name] = msgspec.Raw(b"null")
+            is_null = bytes(row[name]) == b"null"
+            if column.name in self._key:
+                parts = listed_key(key, len(self._key)) or [(key or b"").decode(errors="replace")]
+                is_in_key = name in named_key(key) or (key is not None and text_of(row[name]) in parts)
+                if is_null or (column.has_default and not is_in_key):  # the database generates it
+                    del row[name]
+            elif is_null and column.is_not_null:
+                self._warn(f"{self._table.name}.{column.name} is NOT NULL, so a message without {name} does not set it")
+                del row[name]
+        return row
+
     def upsert(self, row: Row, key: bytes | None) -> tuple[str | None, Change]:
         """Return the identity of a row and its change. A row whose key the database generates has no identity."""
+        if self._shape.unset:
+            row = self._with_unset_fields(row, key)
         lacks, key_fields = self._layout(row)
         if len(key_fields) < len(self._key) and (self._shape.key or named_key(key).keys() >= {*self._keying.names}):
             row = self._key_row(key) | row
@@ -223,7 +253,7 @@ class Changes:
 
 
 def _merged(earlier: Change, later: Change) -> Change:
-    later.deletes = earlier.deletes
+    later.deletes, later.is_restricted = earlier.deletes, earlier.is_restricted
     if earlier.row is not None and later.row is not None:
         later.row = earlier.row | later.row
         if not earlier.lacks and not earlier.is_obsolete:

@@ -109,6 +109,7 @@ class Change(msgspec.Struct, omit_defaults=True):
     is_exact: bool = False  # whether keys that are equal, but written differently, belong to different rows
     is_mistyped: bool = False  # whether a column's type differs from the source's
     reason: str = ""  # why it is pending
+    is_restricted: bool = False  # whether the deletion waits for rows that refer to it, whatever their ON DELETE says
 
 
 Origins = dict[str, tuple[Columns, int]]
@@ -172,7 +173,7 @@ class Database(Protocol):
         """Whether a table has no rows."""
 
     async def delete_all(self, table: Table) -> None:
-        """Delete all rows."""
+        """Delete all rows. Raises ConflictError if other tables refer to some, whatever their ON DELETE says."""
 
     async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
         """Return these columns of all rows, as the texts that keys have."""

@@ -9,13 +9,13 @@ from typing import NamedTuple
 import msgspec
 
 from ...model import Bad, Batch, Columns, Headers
-from ...table_headers import BLOBS, KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, TableHeader, parse_names, parse_table
-from ..debezium import Decimals, row_record
+from ...table_headers import BLOBS, KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, UNSET, TableHeader, parse_names, parse_table
+from ..debezium import TYPES, UNAVAILABLE, Decimals, row_record
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 Row = dict[str, msgspec.Raw]
 decode_row = msgspec.json.Decoder(Row).decode
-_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE))
+_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES))
 
 
 class Shape(NamedTuple):
@@ -28,6 +28,17 @@ class Shape(NamedTuple):
     is_obsolete: bool = False
     is_truncate: bool = False
     has_named_key: bool = False  # whether keys are known to be JSON objects
+    unset: tuple[str, ...] = ()
+    unavailable: tuple[str, ...] = ()  # the columns for which Debezium has sent a placeholder
+    schema_types: tuple[tuple[str, str], ...] = ()  # types of PostgreSQL for the fields of an embedded schema
+
+    def schema_type(self, name: str) -> str:
+        """Return a type of PostgreSQL that holds a field's values according to the record's schema, or nothing."""
+        return "bytea" if name in self.blobs and self.table is None else dict(self.schema_types).get(name, "")
+
+    def has_bytes(self, name: str, *, is_binary: bool) -> bool:
+        """Whether a field's base64 is decoded for its column. That of Avro and Protobuf is only for a binary one."""
+        return name in self.blobs and (is_binary or self.table is not None)
 
     @property
     def types(self) -> dict[str, str]:
@@ -94,7 +105,9 @@ def _shape(headers: Headers) -> Shape:
         raise ValueError(f"the generation is {table.generation}")
     if table is not None and "\0" in "".join((table.source, table.schema, table.table, *table.columns, *key)):
         raise ValueError("a name has the character NUL")
-    return Shape(key, table, nulls, blobs, OBSOLETE in found, TRUNCATE in found)
+    unset, unavailable = (parse_names(found.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
+    types = tuple(msgspec.json.decode(found.get(TYPES, b"{}"), type=dict[str, str]).items())
+    return Shape(key, table, nulls, blobs, OBSOLETE in found, TRUNCATE in found, False, unset, unavailable, types)
 
 
 def unwrapped(run: Run, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[Run]:

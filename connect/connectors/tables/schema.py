@@ -88,7 +88,7 @@ class Schema:
             raise TableError(f"{self.table.name} has no column {names}.", hint=f"Add it, {ADD_COLUMNS}")
         for name, value in values.items():
             _check_name(run, name)
-            await self._add(name, self._database.inferred_type(value, is_key=False))
+            await self._add(name, _inferred_type(self._database, run, name, value, is_key=False))
 
     async def allow_null(self, name: str) -> None:
         """Let a column be NULL, for which the source has no value. Raises TableError if that is not allowed."""
@@ -108,6 +108,12 @@ def declared_type(database: Database, run: Run, name: str) -> str:
     if kind is None:
         raise RecordError(run.records, 0, f"{run.shape.types[name]!r:.100} of the column {name} is no built-in type")
     return kind
+
+
+def _inferred_type(database: Database, run: Run, name: str, value: bytes, *, is_key: bool) -> str:
+    """Return the type for a field that ``ottla.table`` does not declare."""
+    kind = run.shape.schema_type(name)
+    return (kind and database.column_type(kind, "postgresql")) or database.inferred_type(value, is_key=is_key)
 
 
 def _check_name(run: Run, name: str) -> None:
@@ -142,9 +148,9 @@ def definition(
         for field in values:
             _check_name(run, field)
         types = {
-            field: database.inferred_type(value, is_key=field in key)
+            field: _inferred_type(database, run, field, value, is_key=field in key)
             for field, value in values.items()
-            if value != b"null"
+            if value != b"null" or run.shape.schema_type(field)
         }
     if not key:
         raise TableError(

@@ -75,7 +75,7 @@ class TableSink(Sink):
     decimals: Literal["auto", "precise", "string", "double"] = "auto"
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
-    checks_topic_ids = applies_truncate = True
+    checks_topic_ids = applies_truncate = writes_rows = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
 
@@ -393,6 +393,8 @@ class _TableWrite:
             names = [name for name in table.columns if name in (table.primary_key or run.shape.key)]
             decoder = self._decoder(Run(Shape(), run.records), Keying(tuple(names), tuple(names)))
             self.left = dict(map(decoder.deletion, await self._database.keys(table, names)))
+            for change in self.left.values():
+                change.is_restricted = True
 
     async def _write(self, runs: list[Run]) -> None:
         """Write records whose keys have the same columns."""
