@@ -8,6 +8,7 @@ Keys and values say nothing about the names of key columns, the types of columns
 ``ottla.nulls``     A JSON list: the columns whose ``null`` is the JSON value, and not SQL's NULL.
 ``ottla.blobs``     A JSON list: the columns whose text is base64 for bytes. In SQLite each value has its own type.
 ``ottla.unset``     A JSON list: the fields that a Protobuf message has not set. They have their zero value, or null.
+``ottla.quoted``    The key had a schema, and is a JSON string: its quotes are not part of it.
 ``ottla.obsolete``  The record lacks columns that could not be read, because a later change has removed its row. A sink
                     updates the row if it has one, and otherwise skips the record.
 ``ottla.truncate``  The record is no row. It announces a new generation of the table, which may stay empty.
@@ -26,7 +27,7 @@ import msgspec
 from .model import Headers
 
 KEY, TABLE, NULLS, OBSOLETE, TRUNCATE = "ottla.key", "ottla.table", "ottla.nulls", "ottla.obsolete", "ottla.truncate"
-BLOBS, UNSET = "ottla.blobs", "ottla.unset"
+BLOBS, UNSET, QUOTED = "ottla.blobs", "ottla.unset", "ottla.quoted"
 TRUNCATE_KEY = b"__ottla.truncate"
 """The key of a record with the header ``ottla.truncate``, since compacted topics need one."""
 

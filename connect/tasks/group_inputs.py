@@ -17,7 +17,7 @@ from ottla.client.schemas.readable import Readable, ReadableCodec, Row
 
 from ..connector import Sink
 from ..model import Bad, Batch, Columns, Headers, Record
-from ..table_headers import BLOBS, UNSET
+from ..table_headers import BLOBS, QUOTED, UNSET
 from .dead_letters import bury
 from .ledger import OFFSETS
 from .progress import Progress
@@ -71,7 +71,7 @@ class GroupInputs:
             return columns
         if self._writes_rows:
             key_rows, rows = list(map(codec.row, columns.keys)), list(map(codec.row, columns.values))
-            headers = list(map(_row_headers, columns.headers, key_rows, rows))
+            headers = list(map(_row_headers, columns.headers, columns.keys, key_rows, rows))
             return columns._replace(
                 keys=[key.data for key in key_rows], values=[row.data for row in rows], headers=headers
             )
@@ -91,7 +91,9 @@ class GroupInputs:
         await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
 
 
-def _row_headers(headers: Headers, key: Row, value: Row) -> Headers:
+def _row_headers(headers: Headers, raw_key: bytes | None, key: Row, value: Row) -> Headers:
+    if key.data and key.data != raw_key and key.data.startswith(b'"'):
+        headers = (*headers, (QUOTED, b""))
     described = (BLOBS, list(dict.fromkeys((*key.blobs, *value.blobs)))), (UNSET, value.unset)
     return (*headers, *((name, msgspec.json.encode(fields)) for name, fields in described if fields))
 

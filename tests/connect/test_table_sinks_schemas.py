@@ -38,7 +38,7 @@ class Schema:
         """Return a record as a sink gets it."""
         sink = SimpleNamespace(writes_rows=writes_rows, batch_records=1, batch_s=1, batch_bytes=1)
         inputs = GroupInputs(SimpleNamespace(column_batches=lambda *_: None), sink, ReadableCodec(self))
-        batch = Batch([Record("t", b"\0\0\0\0\1" + content, key, (), 1, partition=0, offset=0)])
+        batch = Batch([Record("t", content and b"\0\0\0\0\1" + content, key, (), 1, partition=0, offset=0)])
         return next(iter(Batch.of([await inputs._plain(batch.columns[0])])))
 
 
@@ -132,3 +132,10 @@ async def test_a_new_generation_does_not_cascade(pg, action):
     await pg.sql("DELETE FROM children")
     await pg.write(person(4, "d", generation=1))
     assert await pg.rows("id, name") == [(1, "new"), (4, "d")]
+
+
+@limited
+async def test_a_tombstone_with_an_avro_string_as_key_deletes_its_row(copy):
+    await copy.sql("""CREATE TABLE things (id text PRIMARY KEY); INSERT INTO things VALUES ('a'), ('"a"')""")
+    await copy.write(await Schema("AVRO", '"string"').read(b"\0\0\0\0\1\2a", None))
+    assert await copy.rows() == [('"a"',)]

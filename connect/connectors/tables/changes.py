@@ -181,6 +181,8 @@ class Decoder:
         """Return the fields that a record's key has. Raises ValueError and UnknownOrderError."""
         names, order = self._keying
         fields, text = list(self._key.values()), (key or b"").decode()
+        if key and self._shape.has_quoted_key:
+            text = text_of(key)
         is_literal = len(order or names) == 1 and self._can_be_object((order or names)[0])
         named = named_key(key)
         if named.keys() >= set(names) and (self._shape.has_named_key or not (is_literal and self._shape.key)):

@@ -9,13 +9,25 @@ from typing import NamedTuple
 import msgspec
 
 from ...model import Bad, Batch, Columns, Headers
-from ...table_headers import BLOBS, KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, UNSET, TableHeader, parse_names, parse_table
+from ...table_headers import (
+    BLOBS,
+    KEY,
+    NULLS,
+    OBSOLETE,
+    QUOTED,
+    TABLE,
+    TRUNCATE,
+    UNSET,
+    TableHeader,
+    parse_names,
+    parse_table,
+)
 from ..debezium import TYPES, UNAVAILABLE, Decimals, row_record
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 Row = dict[str, msgspec.Raw]
 decode_row = msgspec.json.Decoder(Row).decode
-_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES))
+_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES, QUOTED))
 
 
 class Shape(NamedTuple):
@@ -31,6 +43,7 @@ class Shape(NamedTuple):
     unset: tuple[str, ...] = ()
     unavailable: tuple[str, ...] = ()  # the columns for which Debezium has sent a placeholder
     schema_types: tuple[tuple[str, str], ...] = ()  # types of PostgreSQL for the fields of an embedded schema
+    has_quoted_key: bool = False
 
     def schema_type(self, name: str) -> str:
         """Return a type of PostgreSQL that holds a field's values according to the record's schema, or nothing."""
@@ -107,7 +120,19 @@ def _shape(headers: Headers) -> Shape:
         raise ValueError("a name has the character NUL")
     unset, unavailable = (parse_names(found.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
     types = tuple(msgspec.json.decode(found.get(TYPES, b"{}"), type=dict[str, str]).items())
-    return Shape(key, table, nulls, blobs, OBSOLETE in found, TRUNCATE in found, False, unset, unavailable, types)
+    return Shape(
+        key,
+        table,
+        nulls,
+        blobs,
+        OBSOLETE in found,
+        TRUNCATE in found,
+        False,
+        unset,
+        unavailable,
+        types,
+        QUOTED in found,
+    )
 
 
 def unwrapped(run: Run, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[Run]:
