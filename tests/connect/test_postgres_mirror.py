@@ -14,8 +14,6 @@ pytest.importorskip("psycopg", reason="psycopg is not installed")
 from tests.connect.mirror.runs import Connector, Run, small_steps
 from tests.connect.test_postgres_guest import THINGS, session
 
-pytestmark = pytest.mark.real_system
-
 
 @pytest.fixture(scope="module")
 def systems():
@@ -23,6 +21,7 @@ def systems():
         yield postgres, servers
 
 
+@pytest.mark.real_system
 async def test_a_source_with_an_administrators_publication_has_its_slot_after_a_reset(systems):
     postgres, servers = systems
     settings = {"use": "postgres-source", "url": postgres.url, "tables": "things", "slot": "given"}
@@ -38,7 +37,9 @@ async def test_a_source_with_an_administrators_publication_has_its_slot_after_a_
             await forget_positions(client, name)
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(each, marks=pytest.mark.slow) for each in range(6, 100))])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(each, marks=pytest.mark.real_system if each < 6 else pytest.mark.slow) for each in range(100)]
+)
 async def test_the_copies_equal_their_source(seed, systems, tmp_path):
     postgres, servers = systems
     async with sdk.connect(servers) as client:
