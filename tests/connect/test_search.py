@@ -7,7 +7,7 @@ from aiohttp import ClientSession
 
 from ottla.connect import Record
 from ottla.connect.connectors.search import SearchSink
-from ottla.connect.model import Batch
+from ottla.connect.model import Batch, DestinationError
 from ottla.connect.settings import configured
 from ottla.connect.tasks.apart import write_apart
 from ottla.connect.testing import check_sink
@@ -20,6 +20,7 @@ async def test_documents_are_those_of_the_last_records() -> None:
     with opensearch() as url:
         await check_documents(url)
         await check_refusals(url)
+        await check_held(url)
 
 
 @limited
@@ -56,3 +57,33 @@ async def check_refusals(url: str) -> None:
     assert [bad.record.offset for bad in outcome.bad] == [1, 3]
     assert 'the index refuses it: For input string: "x"' in str(outcome.bad[0])
     assert "the value is no JSON" in str(outcome.bad[1])
+
+
+@limited
+async def check_held(url: str) -> None:
+    """A write block and a closed index hold the sink, and make no dead letter."""
+    sink = configured(SearchSink, {"url": url, "index": "held"})
+    assert isinstance(sink, SearchSink)
+    batch = Batch([Record("t", b'{"n": 1}', b"a", offset=0), Record("t", b'{"n": 2}', b"b", offset=1)])
+    await sink.open()
+    try:
+        async with ClientSession(url, raise_for_status=True) as client:
+
+            async def check(cause: str) -> None:
+                outcome = await write_apart(sink.write, batch)
+                assert (outcome.done, outcome.bad) == (0, [])
+                assert isinstance(outcome.error, DestinationError)
+                assert cause in str(outcome.error)
+
+            await client.put("/held", json={"settings": {"index.blocks.write": True}})
+            await check("cluster_block_exception")
+            await client.put("/held/_settings", json={"index.blocks.write": False})
+            await client.post("/held/_close")
+            await check("index_closed_exception")
+            await client.post("/held/_open")
+            await sink.write(batch)
+            await client.post("/held/_refresh")
+            async with client.get("/held/_count") as answer:
+                assert (await answer.json())["count"] == 2
+    finally:
+        await sink.close()
