@@ -37,6 +37,8 @@ class Source(Connector):
 
     stored_positions = cast("Sequence[Any]", ())
     """The positions of all units. They are set before ``read``, ``remove`` and ``held_back`` are called."""
+    connect_topics = frozenset({"connect-configs", "connect-offsets", "connect-status", "connect-work"})
+    """The topics that Connect itself uses. A source that derives names of topics must leave these out."""
     uses_schema = False
     """The setting ``use_schema``. A schema gives a field that a value lacks its default."""
 

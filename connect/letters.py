@@ -8,6 +8,7 @@ A sink may identify a row by fields of the value. Its letter then names them, an
 of a source may precede its transforms or its schema. These are applied first.
 """
 
+import logging
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -16,18 +17,22 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound
 
 from .configuration import Configured
 from .model import Headers, Record
 from .table_headers import TABLE, TableHeader, header, parse_table
-from .tasks.dead_letters import IDENTITY, OWN_TIME, PENDING, PREFIX, SIZE, TYPES, dead_letters_of
+from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TYPES, dead_letters_of
 from .tasks.encoding import encoded, field_values
 from .tasks.schemas import NoSchema, SchemaForm
 from .tasks.transforms import chain
 
 Stored = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
+ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
+"""The settings of a topic for a user who may not describe them."""
+
+log = logging.getLogger("ottla.connect")
 
 NEWER_RECORD = "the topic has a newer record of the same key"
 NEWER_LETTER = "there is a newer dead letter of the same key"
@@ -38,6 +43,7 @@ CUT = "the value had been cut for its size"
 NO_TOPIC = "the letter names no topic"
 NO_HISTORY = "records since then were deleted from the topic, and one of them may have been newer"
 NO_ORDER = "the topic has a record of the same key, and timestamps do not show which is newer"
+NO_LETTER_ORDER = "dead letters of the same key are in several partitions, and it is not known which is newer"
 NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
 DROPPED = "the transforms drop the record"
 REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
@@ -258,6 +264,12 @@ async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter
         config = {entry.name: entry.value or "" for entry in await client.admin.topic_config(topic)}
     except TopicNotFound:
         return history
+    except NotAuthorized as error:
+        if error.operation != "describe-configs":
+            raise
+        config = ASSUMED_CONFIG
+        if any(each.number("offset") is None for each in letters):
+            log.warning("%s is assumed to keep tombstones for a day: %s", topic, error)
     compacted_ms = now_ms - int(config["delete.retention.ms"]) if "compact" in config["cleanup.policy"] else 0
     history.forgets_before_ms = max([compacted_ms, *trimmed.values()])
     return history
@@ -351,7 +363,11 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
     own: set[tuple[str, int, int | None]] = set()
     async with client.transaction(_group(name)) as transaction:
         for kept in (letter.record for letter, reason in left if reason == REFUSED_AGAIN):
-            await transaction.send(kept.topic, kept.value, kept.key, kept.headers, timestamp_ms=kept.timestamp_ms)
+            first = str(kept.offset).encode()
+            marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
+            await transaction.send(
+                kept.topic, kept.value, kept.key, marked, partition=kept.partition, timestamp_ms=kept.timestamp_ms
+            )
         for letter in chosen:
             record = histories[letter.topic].original(letter) or letter.record
             headers = tuple(each for each in record.headers if not each[0].startswith(PREFIX))
@@ -370,20 +386,53 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
     return Retried(len(chosen), left + skipped)
 
 
+def _in_order(letters: Sequence[DeadLetter]) -> list[DeadLetter]:
+    """Return letters from the oldest to the newest.
+
+    Earlier releases spread a source's letters over partitions. Those come first, merged by their timestamps.
+    """
+    ranked: list[tuple[tuple[int, int, int], DeadLetter]] = []
+    times_ms: dict[int, int] = {}  # the highest of each partition so far
+    for letter in sorted(letters, key=lambda each: each.record.offset):
+        stored = letter.record
+        if (offset := letter.number("offset")) is not None:
+            ranked.append(((2, offset, 0), letter))
+        elif (first := header(stored.headers, ORDER)) is not None:
+            ranked.append(((1, int(first) if first.isdigit() else stored.offset, 0), letter))
+        else:
+            times_ms[stored.partition] = max(stored.timestamp_ms, times_ms.get(stored.partition, 0))
+            ranked.append(((0, times_ms[stored.partition], stored.partition), letter))
+    return [letter for _, letter in sorted(ranked, key=lambda each: each[0])]
+
+
+def _may_follow(letter: DeadLetter, last: DeadLetter) -> bool:
+    """Return whether a letter may be newer than the one that ``_in_order`` has put last."""
+    one, other = letter.record, last.record
+    if last.number("offset") is not None or header(other.headers, ORDER) is not None:
+        return False
+    has_own_time = any(header(each.headers, OWN_TIME) for each in (one, other))
+    return one.partition != other.partition and (has_own_time or one.timestamp_ms >= other.timestamp_ms)
+
+
 def _choose(
     letters: Sequence[DeadLetter], histories: Mapping[str, _History]
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
     """Return the letters to write, and the others with the reason."""
-    in_order = sorted(letters, key=lambda each: (each.number("offset") or 0, each.record.offset))
+    in_order = _in_order(letters)
     newest = {(each.topic, _canonical(each.record.key)): each for each in in_order}
+    rows = ((each, (each.topic, _canonical(each.record.key))) for each in in_order)
+    unclear = {row for each, row in rows if _may_follow(each, newest[row])}
     chosen, skipped = [], []
     for letter in in_order:
         reason = histories[letter.topic].objection(letter) if letter.topic else NO_TOPIC
         last = newest[letter.topic, _canonical(letter.record.key)]
         is_same_partition = last.number("partition") == letter.number("partition")
         is_other = (last.record.partition, last.record.offset) != (letter.record.partition, letter.record.offset)
-        if reason not in SUPERSEDED and letter.record.key is not None and is_other and is_same_partition:
-            reason = NEWER_LETTER
+        if reason not in SUPERSEDED and letter.record.key is not None:
+            if (letter.topic, _canonical(letter.record.key)) in unclear:
+                reason = NO_LETTER_ORDER
+            elif is_other and is_same_partition:
+                reason = NEWER_LETTER
         if reason is None and not letter.is_whole and histories[letter.topic].original(letter) is None:
             reason = CUT
         if reason is None:

@@ -10,7 +10,7 @@ from ottla.client import Client, ConfigError, Fenced, connect
 
 from .configuration import Configured
 from .connector import Sink, Source
-from .tasks.dead_letters import bury, bury_in_transaction
+from .tasks.dead_letters import bury, bury_in_transaction, dead_letters_of
 from .tasks.group_inputs import group_inputs
 from .tasks.ledger import ClusterLedger
 from .tasks.progress import Progress
@@ -83,26 +83,32 @@ class _Run:
     def sample(self) -> tuple[int, int, int, bool, float, bool, int]:
         """Return the fields of a TaskSample."""
         task, progress, supervisor = self._task, self._progress, self._supervisor
-        is_held = supervisor.state is State.RESTARTING and bool(supervisor.held_by)
+        is_restarting = supervisor.state is State.RESTARTING
         return (
             self._records + (0 if task is None else task.records),
             progress.dead_letters,
             supervisor.restarts,
             task is not None,
             progress.lag_s(task is not None and task.is_idle),
-            is_held or bool(progress.waiting),
+            is_restarting or bool(progress.waiting),
             self._skipped + (0 if task is None else task.skipped),
         )
 
 
 def make_task(
-    client: Client, each: Configured, ledger: ClusterLedger, progress: Progress | None = None
+    client: Client,
+    each: Configured,
+    ledger: ClusterLedger,
+    progress: Progress | None = None,
+    group_topics: Sequence[str] = (),
 ) -> SourceTask | SinkTask:
     """Return a task that runs a connector once. Raises ConfigError."""
     connector, transform = each.make(), chain(each.transforms)
     connector.attach(client)
     progress = progress or Progress(each.name)
     if isinstance(connector, Source):
+        of_group = (f"{ledger.group}-{kind}" for kind in ("configs", "status", "work"))
+        connector.connect_topics |= {*of_group, *group_topics, ledger.offsets, dead_letters_of(each.name)}
         form = SchemaForm(client).written if each.use_schema else None
         bury_it = partial(bury_in_transaction, each.name)
         return SourceTask(connector, ledger, bury_it, transform, form=form, progress=progress)

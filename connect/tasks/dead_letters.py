@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ottla.client import Client, ConfigError, Producer, RecordTooLarge
+from ottla.client import Client, ConfigError, NotAuthorized, Producer, RecordTooLarge
 from ottla.client.produce.encoding import header_list
 from ottla.client.records import why_no_timestamp
 
@@ -24,6 +24,8 @@ TYPES = f"{PREFIX}source.types"
 """The header with the types that the key and the value had before that step: ``bytes``, ``text`` or ``json``."""
 IDENTITY = f"{PREFIX}sink.identity"
 """The header of a sink's letter with the fields that identify its row: a JSON list, or null if they are not known."""
+ORDER = f"{PREFIX}source.order"
+"""The header of a source's letters, which are all in partition 0: empty, or the first offset of one that was kept."""
 TEXT_MAX = 2_000
 """Longer reasons are cut."""
 
@@ -44,6 +46,8 @@ def letter(name: str, bad: Bad) -> Record:
     extra: Headers = tuple((PREFIX + key, str(value).encode()) for key, value in about.items() if value is not None)
     if record.offset is None and record.timestamp_ms is not None:
         extra += ((OWN_TIME, str(record.timestamp_ms).encode()),)
+    if record.offset is None:
+        extra += ((ORDER, b""),)
     if bad.pending:
         extra += ((PENDING, bad.pending.encode()), (TYPES, f"{_type(record.key)},{_type(record.value)}".encode()))
     if bad.identity is None or bad.identity:
@@ -53,7 +57,8 @@ def letter(name: str, bad: Bad) -> Record:
     else:
         extra = (*header_list(record.headers), *extra)
     time_ms = None if why_no_timestamp(record.timestamp_ms) else record.timestamp_ms
-    return Record(dead_letters_of(name), value, _bytes(record.key), extra, time_ms)
+    partition = 0 if record.offset is None else None  # the letters of a sink are ordered by their records' offsets
+    return Record(dead_letters_of(name), value, _bytes(record.key), extra, time_ms, partition=partition)
 
 
 def _type(given: Any) -> str:
@@ -90,7 +95,17 @@ def bury_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
 
 
 async def bury(client: Client, name: str, bad: list[Bad]) -> None:
-    """Write dead letters, and wait until they are stored. Raises ConfigError if one is too large."""
+    """Write dead letters, and wait until they are stored. Raises ConfigError if one is too large, or is denied."""
+    try:
+        await _bury(client, name, bad)
+    except NotAuthorized as error:  # each restart would write the good records of the batch again
+        raise ConfigError(
+            hide(f"{origin_of(bad[0])} cannot be written ({bad[0]}), nor can a dead letter: {error}"),
+            hint=f"Allow it to produce to {dead_letters_of(name)}. Then start it again.",
+        ) from error
+
+
+async def _bury(client: Client, name: str, bad: list[Bad]) -> None:
     async with client.producer() as producer:
         for each in bad:
             try:
@@ -104,4 +119,6 @@ async def bury(client: Client, name: str, bad: list[Bad]) -> None:
 
 
 async def _send(producer: Producer[bytes, bytes], made: Record) -> None:
-    await producer.send(made.topic, made.value, made.key, made.headers, timestamp_ms=made.timestamp_ms)
+    await producer.send(
+        made.topic, made.value, made.key, made.headers, partition=made.partition, timestamp_ms=made.timestamp_ms
+    )

@@ -1,10 +1,11 @@
 """The part of Ottla that a source's task uses: stored positions, and transactions for records and further positions."""
 
 import asyncio
+import logging
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol
 
@@ -14,6 +15,7 @@ from ottla.client import (
     BufferFull,
     Client,
     ConfigError,
+    NotAuthorized,
     OttlaError,
     RecordTooLarge,
     TopicExists,
@@ -24,6 +26,8 @@ from ottla.client.records import why_no_timestamp
 
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, position_of, position_value, unit_key, why_no_headers
+
+log = logging.getLogger("ottla.connect")
 
 OFFSETS = "connect-offsets"
 OFFSETS_PARTITIONS = 25
@@ -113,7 +117,9 @@ class _Outputs:
 
     def store(self, unit: Any, position: Any) -> None:
         """See SourceOutputs.store."""
-        self._put(self._ledger.offsets, position_value(position), unit_key(self._name, unit))
+        key, value = unit_key(self._name, unit), position_value(position)
+        for partition in self._ledger.partitions.get(key) or (None,):
+            self._put(self._ledger.offsets, value, key, partition=partition)
 
     def savepoint(self) -> Callable[[], None]:
         """See SourceOutputs.savepoint."""
@@ -191,7 +197,9 @@ class ClusterLedger:
         self._client = client
         self._name = name
         self._id = f"{group}-{name}"
+        self.group = group
         self.offsets = offsets
+        self.partitions: Mapping[bytes, Collection[int]] = {}  # those of ``offsets`` that have each key
         self.limits: dict[str, int] = {}
         self.topics: set[str] = set()
 
@@ -202,9 +210,10 @@ class ClusterLedger:
             pass  # ends what an earlier task has left open, and refuses its further writes
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
             letters = dead_letters_of(self._name)
-            self.limits[letters] = await admit_large_letters(self._client, letters)
-        found = await read_positions(self._client, self._name, self.offsets)
-        return {unit_key("", unit): position for unit, position in found}
+            if (limit := await admit_large_letters(self._client, letters)) is not None:
+                self.limits[letters] = limit
+        self.partitions = copies = await _read_copies(self._client, self._name, self.offsets)
+        return {unit_key("", unit): position for unit, position in _newest(copies)}
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[_Outputs]:
@@ -218,11 +227,26 @@ def dead_letters_of(name: str) -> str:
     return f"dlq.connect-{name}"
 
 
-async def admit_large_letters(client: Client, topic: str) -> int:
-    """Raise ``max.message.bytes`` of a topic of dead letters, unless it is set on the topic. Returns the limit."""
+async def config_if_allowed(client: Client, topic: str, purpose: str) -> dict[str, str | None] | None:
+    """Return the settings of a topic. If the user may not describe them, log that and return None."""
+    try:
+        return {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
+    except NotAuthorized as error:
+        log.warning("cannot %s of %s: %s", purpose, topic, error)
+        return None
+
+
+async def admit_large_letters(client: Client, topic: str) -> int | None:
+    """Raise ``max.message.bytes`` of a topic of dead letters, unless it is set on the topic.
+
+    Returns the limit, or None if the user may not describe it.
+    """
     setting = "max.message.bytes"
     await client.cluster.topic(topic, auto_create=True)
-    limit = int({entry.name: entry.value for entry in await client.admin.topic_config(topic)}[setting] or 0)
+    if (config := await config_if_allowed(client, topic, f"raise {setting}")) is None:
+        await client.cluster.refresh((topic,))
+        return None
+    limit = int(config[setting] or 0)
     if limit < LETTER_BYTES_MAX and setting not in (await client.admin.describe_topic(topic)).configs:
         try:
             await client.admin.alter_topic_config(topic, {setting: LETTER_BYTES_MAX})
@@ -241,8 +265,8 @@ async def create_compacted(client: Client, topic: str, partitions: int, *, valid
         create = client.admin.validate_topic if validate_only else client.admin.create_topic
         await create(topic, partitions=partitions, config={"cleanup.policy": "compact"})
     except TopicExists:
-        policy = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}.get("cleanup.policy")
-        if policy != "compact":
+        config = await config_if_allowed(client, topic, "check cleanup.policy")
+        if config is not None and (policy := config.get("cleanup.policy")) != "compact":
             raise ConfigError(
                 f"{topic} has cleanup.policy={policy}, so its records would be deleted.",
                 hint=f"Run: ottla topic set {topic} cleanup.policy=compact",
@@ -253,10 +277,29 @@ async def read_positions(
     client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True
 ) -> list[tuple[Any, Any]]:
     """Return each unit of a source with its stored position. Unless ``waits`` is False, wait for open transactions."""
+    return _newest(await _read_copies(client, name, topic, waits=waits))
+
+
+_Copies = dict[bytes, dict[int, tuple[int, bytes | None]]]
+"""By key and partition, the timestamp and the value of the last record.
+
+A key has several partitions if the topic has grown. Once that is known, each position is written to all of them,
+so that neither another machine's clock nor the compaction of a tombstone brings back an old one.
+"""
+
+
+def _newest(copies: _Copies) -> list[tuple[Any, Any]]:
+    """Return each unit with the position that was written last."""
+    values = {key: max(each.values(), key=lambda copy: copy[0])[1] for key, each in copies.items()}
+    found = {key: position_of(value) for key, value in values.items() if value is not None}
+    return [(msgspec.json.decode(key)[1], position) for key, position in found.items() if position is not None]
+
+
+async def _read_copies(client: Client, name: str, topic: str, *, waits: bool = True) -> _Copies:
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         ends = await consumer.end_offsets()
     start = b"[" + msgspec.json.encode(name) + b","
-    found: dict[bytes, Any] = {}
+    found: _Copies = {}
     async with client.consumer(topic) as consumer:
         while waits and any(  # noqa: ASYNC110
             end < ends[number] for number, end in (await consumer.end_offsets()).items()
@@ -264,8 +307,8 @@ async def read_positions(
             await asyncio.sleep(PAUSE_S)  # another connector's transaction is still open
         async for record in consumer.read_to_end():
             if record.key is not None and record.key.startswith(start):
-                found[record.key] = None if record.value is None else position_of(record.value)
-    return [(msgspec.json.decode(key)[1], position) for key, position in found.items() if position is not None]
+                found.setdefault(record.key, {})[record.partition] = record.timestamp_ms, record.value
+    return found
 
 
 async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, waits: bool = True) -> list[Any]:
@@ -289,8 +332,14 @@ async def change_positions(
     If the source runs, it can write nothing more.
     """
     async with client.transaction(f"{group}-{name}") as transaction:
+        copies: _Copies = {}
         if positions is None:
-            found = await read_positions(client, name, topic)
-            positions = dict.fromkeys((unit_key(name, unit) for unit, _ in found), None)
+            copies = await _read_copies(client, name, topic)
+            positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
+        else:
+            with suppress(TopicNotFound):
+                copies = await _read_copies(client, name, topic)
         for key, position in positions.items():
-            await transaction.send(topic, None if position is None else position_value(position), key=key)
+            value = None if position is None else position_value(position)
+            for partition in copies.get(key) or (None,):
+                await transaction.send(topic, value, key=key, partition=partition)

@@ -26,13 +26,14 @@ class OtherPython:
     def start(self) -> None:
         """Start the process. Raises OSError."""
         command = [self._python, "-m", "ottla.connect.workers.task_program", str(self._channel)]
+        command += self._spec.group_topics  # an earlier version ignores further arguments, but refuses further fields
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, pass_fds=(self._channel,), start_new_session=True
         )
         self.sentinel = os.pidfd_open(self._process.pid)  # readable once the process has ended
         assert self._process.stdin is not None
         with self._process.stdin as stdin:
-            stdin.write(msgspec.json.encode(self._spec))
+            stdin.write(msgspec.json.encode(self._spec[:-1]))
 
     @property
     def pid(self) -> int:

@@ -162,7 +162,8 @@ class TaskProcess:
         self.records += self.report.records
         self.dead_letters += self.report.dead_letters
         self.skipped += self.report.skipped
-        waiting = f"the destination: {failure.message}" if failure.is_held else ""
+        cause = "the destination" if failure.is_held else "its next attempt"
+        waiting = "" if failure.is_final else f"{cause}: {failure.message}"
         self.report = Report(topics=self.report.topics, limits=self.report.limits, waiting=waiting)
         self.state, self.trace = State.FAILED if failure.is_final else State.RESTARTING, failure.trace
         self._changed()

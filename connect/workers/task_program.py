@@ -53,6 +53,7 @@ class TaskSpec(NamedTuple):
     offsets: str
     limits: dict[str, int]
     is_removed: bool = False
+    group_topics: tuple[str, ...] = ()
 
 
 class Failure(msgspec.Struct):
@@ -104,7 +105,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
             if spec.is_removed:
                 await _remove(client, connector, spec)
                 return
-            task = make_task(client, connector, ledger)
+            task = make_task(client, connector, ledger, group_topics=spec.group_topics)
             reports = _Reports(spec.name, channel, task, ledger, connector.topics)
             reporting = asyncio.create_task(reports.run())
             try:
@@ -181,4 +182,5 @@ class _Reports:
 
 
 if __name__ == "__main__":  # started by OtherPython
-    run_task(msgspec.json.decode(sys.stdin.buffer.read(), type=TaskSpec), socket.socket(fileno=int(sys.argv[1])))
+    given = msgspec.json.decode(sys.stdin.buffer.read(), type=TaskSpec)
+    run_task(given._replace(group_topics=tuple(sys.argv[2:])), socket.socket(fileno=int(sys.argv[1])))

@@ -152,7 +152,7 @@ class Worker:
             name, number = task
             properties, group = self.configs.connectors[name], self.place.group
             spec = TaskSpec(name, number, properties, self.place.servers, group.name, group.offsets, {})
-            self.tasks[task] = TaskProcess(spec, self._wake)
+            self.tasks[task] = TaskProcess(spec._replace(group_topics=group[1:]), self._wake)
         self._seen = dict.fromkeys(self.tasks, self.configs.end)
 
     def _needs_restart(self, task: Task, process: TaskProcess) -> bool:

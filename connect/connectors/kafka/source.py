@@ -66,6 +66,7 @@ class KafkaSource(Source):
     skip_deleted: bool = False
     """Whether to go on, with a warning, if Kafka has deleted records before they were copied. Otherwise it stops."""
     _client: Client | None = None
+    _left_out: frozenset[str] = frozenset()
 
     errors_tolerance = "none"
 
@@ -134,6 +135,9 @@ class KafkaSource(Source):
 
     def matches(self, topic: str) -> bool:
         """Return whether a topic of the Kafka cluster is to be copied."""
+        return self._is_selected(topic) and self.name_here(topic) not in self.connect_topics
+
+    def _is_selected(self, topic: str) -> bool:
         return not topic.startswith("__") and any(fnmatchcase(topic, pattern) for pattern in self.patterns)
 
     def name_here(self, topic: str) -> str:
@@ -143,6 +147,11 @@ class KafkaSource(Source):
     def partitions(self) -> Mapping[str, int]:
         """Return the topics that match, with their numbers of partitions."""
         topics = self._admin.list_topics(timeout=ANSWER_S).topics
+        left_out = frozenset(name for name in topics if self._is_selected(name) and not self.matches(name))
+        for name in sorted(left_out - self._left_out):
+            message = '%s is not copied, because Connect uses %s here. To copy it, set topic = "old.{topic}"'
+            log.warning(message, name, self.name_here(name))
+        self._left_out = left_out
         return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
 
 

@@ -10,6 +10,8 @@ from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCol
 
 from ottla.client import Client, OttlaError, TopicExists, TopicNotFound
 
+from ...tasks.ledger import config_if_allowed
+
 exports: Any = admin  # it does not declare all that it exports
 log = logging.getLogger("ottla.connect")
 
@@ -139,7 +141,7 @@ async def _adopt(client: Client, name: str, partitions: int, config: dict[str, s
     """Grow a topic that exists. Its settings may be an operator's, so differences are only logged."""
     if len((await client.admin.describe_topic(name)).partitions) < partitions:
         await client.admin.grow_topic(name, partitions)
-    here = {entry.name: entry.value for entry in await client.admin.topic_config(name)}
+    here = await config_if_allowed(client, name, "compare the settings") or {}
     compared = (key for key in (*INHERITED, TIMESTAMP_TYPE) if key in config and key in here)
     if different := {key: config[key] for key in compared if here[key] != config[key]}:
         log.warning("%s is no exact copy without: ottla topic set %s %s", name, name, assignments(different))
