@@ -163,6 +163,10 @@ class SinkPositions:
         """Move newly assigned partitions to their first offsets. Raises ConfigError."""
         sink = self._sink
         ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in places}
+        for topic in sorted(topic for topic in ids if sink.topic_ids.get(topic, ids[topic]) != ids[topic]):
+            log.warning(
+                "%s: %s was created again. Records of the old one that it had not read are lost.", self._name, topic
+            )
         sink.topic_ids = {**sink.topic_ids, **ids}
         await self._ids.check(ids)
         stored = await call(sink.offsets, list(places))

@@ -514,6 +514,18 @@ async def test_a_table_is_copied_again_if_a_type_within_a_type_is_altered(url, d
 
 
 @limited
+async def test_another_topic_or_format_gets_all_rows(url, database):
+    await database.execute(THINGS)
+    source = Reading(url)
+    for settings in ({}, {"topic": "new"}, {"format": "debezium"}, {}):
+        source.settings |= settings
+        async with source:
+            await source.until(lambda: source.task.is_idle)
+    found = [(each.topic, header(each.headers, TRUNCATE) is None) for each in source.ledger.records]
+    assert found == [("things", True), *[("new", False), ("new", True)] * 2]
+
+
+@limited
 async def test_a_new_label_copies_one_table_again(url, database):
     await database.execute(f"{THINGS}; CREATE TABLE more (id int PRIMARY KEY); INSERT INTO more VALUES (1)")
     source = Reading(url, tables="things, more")

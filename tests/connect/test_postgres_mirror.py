@@ -1,6 +1,8 @@
 """Some histories of the differential test. `python -m tests.connect.mirror` runs hundreds."""
 
 import asyncio
+import sqlite3
+from contextlib import closing, suppress
 
 import pytest
 
@@ -35,6 +37,38 @@ async def test_a_source_with_an_administrators_publication_has_its_slot_after_a_
             await source.stop()
             assert (source.refusal is None) == (name == "first")
             await forget_positions(client, name)
+
+
+@pytest.mark.real_system
+async def test_a_topic_that_was_deleted_gets_all_rows_again(systems, tmp_path, caplog):
+    postgres, servers = systems
+    sqlite3.connect(tmp_path / "copy.db").close()
+    settings = {"use": "sqlite-sink", "file": str(tmp_path / "copy.db"), "table": "t", "topics": "gone", "create": True}
+
+    def rows():
+        with closing(sqlite3.connect(tmp_path / "copy.db")) as copy, suppress(sqlite3.OperationalError):
+            return copy.execute("SELECT id FROM t").fetchall()
+
+    async with sdk.connect(servers) as client, session(postgres.url) as database:
+        await database.execute("CREATE TABLE gone (id int PRIMARY KEY); INSERT INTO gone VALUES (1), (2)")
+        await client.admin.create_topic("gone")
+        source = Connector(
+            client, "a", {"use": "postgres-source", "url": postgres.url, "tables": "gone", "topic": "gone"}
+        )
+        sink = Connector(client, "b", settings)
+        source.start()
+        for expected in ([(1,), (2,)], [(2,)]):
+            sink.start()
+            while sorted(rows() or []) != expected:
+                await asyncio.sleep(0.02)
+            await sink.stop()
+            await database.execute("DELETE FROM gone WHERE id = 1")
+            while expected[0] == (1,) and source.task.records < 3:
+                await asyncio.sleep(0.02)
+            await client.admin.delete_topic("gone")
+        await source.stop()
+    assert "its topic gone was deleted" in caplog.text
+    assert "gone was created again" in caplog.text
 
 
 @pytest.mark.parametrize(

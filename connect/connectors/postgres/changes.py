@@ -42,6 +42,7 @@ class Output(NamedTuple):
 
     source: str
     topic: str
+    format: str  # the settings that decide the form of keys
     keeps_names: bool  # whether the names of tables go into topics as they are, for a transform to replace
     envelope: Callable[[TableSchema], RecordFormat] | None
     has_types: bool

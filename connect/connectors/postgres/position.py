@@ -53,6 +53,8 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     versions: tuple[int, int] = (0, 0)  # change with each ALTER of a column of the key, and of any column
     labels: tuple[int, int] = (0, 0)  # the highest object id in ``Attribute.labels``, and their digest
     partitions: dict[int, Storage] = {}
+    output: int = 0  # the digest of its topic's name and of the format, or 0 if it is unknown
+    topic_id: str = ""  # empty until the topic is known to exist
     options: int = 0  # the version of the publication, or 0 if it is unknown
     snapshot: str = ""  # its item of the setting ``snapshots``
     copies: tuple[int, ...] = ()  # what is left to copy: WHOLE, or object ids of partitions
@@ -216,10 +218,22 @@ class Policy(NamedTuple):
     follows_migrations: bool
 
 
-def reconcile(old: TableState | None, table: Table, publication: Publication, policy: Policy, now_us: int) -> Verdict:
+class Topic(NamedTuple):
+    """Where the records of a table go. ``id`` is empty if there is no such topic, and None if that is unknown."""
+
+    name: str
+    format: str
+    id: str | None
+
+
+def reconcile(
+    old: TableState | None, table: Table, topic: Topic, publication: Publication, policy: Policy, now_us: int
+) -> Verdict:
     """Compare a table with its state. A higher generation in the result must be announced, unless ``old`` is None."""
     snapshot, follows_migrations = policy.label_of(table), policy.follows_migrations
-    new = replace(state_of(table, old), snapshot=snapshot, options=publication.version)
+    new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
+    if topic.id is not None or (old is not None and old.output != new.output):
+        new = replace(new, topic_id=topic.id or "")
     if old is None:
         return Verdict(replace(new, generation=now_us).copied_again())
     if old.oid != new.oid:
@@ -227,6 +241,10 @@ def reconcile(old: TableState | None, table: Table, publication: Publication, po
         return Verdict(new.next_generation(now_us).copied_again(), reason)
     if old.member != new.member:
         return Verdict(new.next_generation(now_us).copied_again(), "the publication has lacked it for a time")
+    if old.output not in (0, new.output):
+        return Verdict(new.next_generation(now_us).copied_again(), "it has another topic or format")
+    if old.topic_id not in ("", new.topic_id):
+        return Verdict(new.next_generation(now_us).copied_again(), f"its topic {topic.name} was deleted")
     if old.key != new.key:
         return Verdict(new.next_generation(now_us).copied_again(), "it has another primary key")
     if snapshot and snapshot != old.snapshot:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Literal
@@ -12,6 +12,7 @@ import psycopg
 from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
+from ottla.protocol.error_codes import ErrorCode
 
 from ...connector import Source
 from ...model import Item, Items, Position, Waiting
@@ -34,6 +35,7 @@ from .stream import REPORT_S, RETRY_S, Context, Stream, Survey, up_to
 log = logging.getLogger("ottla.connect")
 
 SAMPLE_ROWS = 100
+METADATA_S = 2.0
 OWN = "Each source needs its own slot and publication."
 
 
@@ -261,7 +263,13 @@ class PostgresSource(Source):
         reads = self.unchanged_columns == "read" or (is_rows and self.uses_schema)
         reads |= self.unchanged_columns == "auto" and is_rows and not origin.upgraded
         output = Output(
-            self.connector_name, self.topic, origin.upgraded, None if is_rows else envelope, self.column_types, reads
+            self.connector_name,
+            self.topic,
+            self.format if is_rows else f"{self.format} {self.decimals}",
+            origin.upgraded,
+            None if is_rows else envelope,
+            self.column_types,
+            reads,
         )
         selection = Selection(self.tables, self.exclude_tables, self.exclude_columns, self.generated_columns)
         labels = {NamePattern.parse(name): label for name, label in self.snapshots.items()}
@@ -273,6 +281,7 @@ class PostgresSource(Source):
             origin.publication,
             self._comment,
             Policy(partial(_label, labels), self.snapshots_replace, self.migrations == "copy"),
+            partial(_topic_ids, self._client),
         )
 
     # --- checks ------------------------------------------------------------------------------------------------------
@@ -405,6 +414,21 @@ async def _first_checkpoint(context: Context, origin: Origin, *, is_reset: bool)
 
 def _label(labels: Mapping[NamePattern, str], table: Table) -> str:
     return ",".join(label for name, label in labels.items() if name.matches(table.entry.schema, table.entry.name))
+
+
+async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str, str]:
+    """Return the ids of topics, and an empty one for those that do not exist. Unknown ones are left out."""
+    valid = [name for name in names if re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name)]
+    if client is None or not valid:
+        return {}
+    try:
+        async with asyncio.timeout(METADATA_S):
+            await client.cluster.refresh(valid)
+    except (OttlaError, TimeoutError):  # then writing fails, too, and says why
+        return {}
+    found = {name: client.cluster.known_topic(name) for name in valid}
+    absent = {name: "" for name, it in found.items() if it is None or it.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+    return absent | {name: it.topic_id for name, it in found.items() if it is not None and it.topic_id}
 
 
 async def _had_slot(client: Client, connector: str, system: str, slot: str) -> bool:

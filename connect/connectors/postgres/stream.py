@@ -15,7 +15,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -29,7 +29,7 @@ from .changes import Changes, Incomplete, Output, TableWriter
 from .connection import Blocked, Session
 from .messages import Relation
 from .pieces import Reader, Snapshot, TableChanged, read_status, watermark
-from .position import Checkpoint, Policy, PositionCodec, TableState, Verdict, reconcile, renamed_exclusion
+from .position import Checkpoint, Policy, PositionCodec, TableState, Topic, Verdict, reconcile, renamed_exclusion
 from .publication import RESET, publish, read_publication
 from .replication import Replication
 from .selection import Problem, Publication, Selection, Table, problem_of
@@ -58,6 +58,7 @@ class Survey(NamedTuple):
     tables: dict[str, Table]  # that exist
     problems: dict[str, Problem]  # also for names that no table has
     missing: frozenset[str]
+    topic_ids: Mapping[str, str]  # empty for a topic that does not exist
 
     @property
     def usable(self) -> dict[str, Table]:
@@ -75,6 +76,7 @@ class Context(NamedTuple):
     publication: str
     comment: str  # of the source's own publication
     policy: Policy
+    topic_ids: Callable[[Collection[str]], Awaitable[Mapping[str, str]]]
 
     async def survey(self, publication: Publication | None = None) -> Survey:
         """Read the catalog."""
@@ -94,7 +96,7 @@ class Context(NamedTuple):
                 problems[name] = problem
             elif as_named != exact:
                 problems[name] = Problem(f"{name} would have the topic of {other}.", "Read it with another source.")
-        return Survey(publication, tables, problems, missing)
+        return Survey(publication, tables, problems, missing, await self.topic_ids(topics.keys()))
 
     def reader(self) -> Reader:
         """Return a reader of tables."""
@@ -105,10 +107,16 @@ class Context(NamedTuple):
         """Return the writer for a table as the catalog has it."""
         return TableWriter.of(self.output, table, state, self.types.known)
 
+    def _topic(self, table: Table, survey: Survey) -> Topic:
+        name = self.output.topic_of(table.entry.schema, table.entry.name)
+        return Topic(name, self.output.format, survey.topic_ids.get(name))
+
     def reconciled(self, survey: Survey, states: Mapping[str, TableState], now_us: int) -> dict[str, Verdict]:
         """Return the tables whose states differ from the catalog."""
         found = {
-            name: reconcile(states.get(name), table, survey.publication, self.policy, now_us)
+            name: reconcile(
+                states.get(name), table, self._topic(table, survey), survey.publication, self.policy, now_us
+            )
             for name, table in survey.usable.items()
         }
         for name, state in states.items():
@@ -284,12 +292,15 @@ class Stream:
     # --- the catalog -------------------------------------------------------------------------------------------------
 
     async def _check(self) -> None:
-        """Read the catalog, unless nothing was committed. Raises ConfigError."""
+        """Read the catalog, unless nothing was committed and the topics are the same. Raises ConfigError."""
         changes, began_s = self._changes, time.monotonic()
         status = await read_status(self._session)
         changes.transactions = [each for each in changes.transactions if not status.snapshot.sees(each)]
         self._end = status.lsn
-        if status.snapshot != self._snapshot or changes.has_diverged:
+        known = {} if self._survey is None else self._survey.topic_ids
+        names = {self._context.output.topic_of(it.entry.schema, it.entry.name) for it in changes.tables.values()}
+        is_new = status.snapshot != self._snapshot or changes.has_diverged
+        if is_new or await self._context.topic_ids(names) != known:
             self._snapshot, changes.has_diverged = status.snapshot, False
             survey = await self._context.survey()
             took_s = time.monotonic() - began_s
@@ -303,7 +314,7 @@ class Stream:
             elif self._migration is None or self._migration.survey != survey:
                 self._migration = Migration(survey, await watermark(self._session), status.time_us)
         else:
-            took_s = 0.0
+            took_s = time.monotonic() - began_s
         self._check_s = time.monotonic() + min(max(CHECK_S, 50 * took_s * min(CHECK_S, 1.0)), 30 * CHECK_S)
         if not self._has_reached(self._next_event() or self._end):
             self._replication.send_status(asks=True)

@@ -145,6 +145,12 @@ class Positions:
         await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
         return dict(await database.query(select, self._sink(topic_id), topic))
 
+    async def has_other(self, database: Database, topic: str, topic_id: str) -> bool:
+        """Whether there are offsets for an earlier topic of this name."""
+        sinks = await database.query(f"SELECT DISTINCT sink FROM {OFFSETS} WHERE topic = ?", topic)
+        prefix = self._sink("").removesuffix('""]')
+        return any(sink.startswith(prefix) and sink != self._sink(topic_id) for (sink,) in sinks)
+
     async def rewind(self, database: Database, topic: str, topic_id: str) -> None:
         """Let all partitions of a topic start from their beginning."""
         await database.query(f"UPDATE {OFFSETS} SET next = 0 WHERE sink = ? AND topic = ?", self._sink(topic_id), topic)

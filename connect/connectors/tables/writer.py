@@ -152,6 +152,8 @@ class Writer:
                         await pending.store({})
                         await facts.store(self.database)
                 stored = await self.positions.load(self.database, topic, topic_id)
+                if not stored and await self.positions.has_other(self.database, topic, topic_id):
+                    self.warn(f"{topic} was created again. Records of the old one that it had not read are lost")
             for partition in (number for each, number in wanted if each == topic):
                 self.positions.seen[topic_id, topic, partition] = stored.get(partition, 0)
                 if partition in stored:
