@@ -89,6 +89,8 @@ class Sink(Connector):
     """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read anew."""
     identifies_by_offset = False
     """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
+    refills_destination = False
+    """Whether a partition that the sink has written starts from its beginning if ``offsets`` no longer has it."""
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
     writes_rows = False

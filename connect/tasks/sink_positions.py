@@ -48,8 +48,8 @@ class Positions(NamedTuple):
     note: Note = Note()
 
 
-def first_offset(name: str, place: Place, known: Positions) -> int:
-    """Return where a sink begins. Raises ConfigError if that would hide a gap."""
+def first_offset(name: str, place: Place, known: Positions, *, refills: bool = False) -> int:
+    """Return where a sink begins. Raises ConfigError if that would hide a gap. See Sink.refills_destination."""
     start, end, committed, stored, note = known
     partition, group = f"{place[0]}-{place[1]}", f"connect-{name}"
     if stored is not None and stored > end:
@@ -65,6 +65,12 @@ def first_offset(name: str, place: Place, known: Positions) -> int:
         elif note.written is None and stored < start <= committed:
             log.warning("%s skips the deleted offsets %d to %d of %s.", name, stored, start - 1, partition)
             offset = start
+    if stored is None and note.written is not None:
+        lost = f"{name}: the destination is new, or has lost its position in {partition}"
+        if refills:
+            log.warning("%s. The partition is written from its beginning, offset %d.", lost, start)
+            return start
+        log.warning("%s. The sink goes on at %s, the offset of its group.", lost, committed)
     if offset is None:
         return start
     if offset > end:
@@ -76,6 +82,12 @@ def first_offset(name: str, place: Place, known: Positions) -> int:
         raise ConfigError(
             f"the offsets {offset} to {start - 1} of {partition} were deleted before the sink had written them.",
             hint=f"To go on without them, run: ottla group seek {group} --to {place[0]}:{place[1]}:{start}",
+        )
+    if committed is not None and offset == stored != committed and note == Note():
+        log.warning(
+            "%s ignores the offset %d of its group in %s, because the destination is at %d. To move the sink, stop it, "
+            "remove its position from the destination, and then run: ottla group seek %s",
+            *(name, committed, partition, offset, group),
         )
     return offset
 
@@ -176,7 +188,7 @@ class SinkPositions:
         for place in places:
             committed, metadata = commits.get(place, (None, ""))
             known = Positions(starts[place], ends[place], committed, stored.get(place), _note(metadata))
-            offset = first_offset(self._name, place, known)
+            offset = first_offset(self._name, place, known, refills=sink.refills_destination)
             until = known.note.suspects_end
             if until is not None and committed is not None and (known.stored or 0) > committed:
                 await self._bury_passed(place, max(committed, known.start), min(until, offset))

@@ -230,7 +230,9 @@ class SinkTask:
         if self._ahead:
             self._replays = False
         if self._tracked is not None:
-            self._tracked.wrote(made.ends)
+            # A sink that does not merge partitions has the offsets of a routed one under another name.
+            routed = {source for target, source in self._routes.items() if target != source}
+            self._tracked.wrote({place: end for place, end in made.ends.items() if place not in routed})
 
     async def _open_again(self) -> None:
         """Connect again to a destination that has ended the connection. Raises ConnectionError if it has gone."""

@@ -34,7 +34,7 @@ class FileSink(Sink):
     suffix: str = "jsonl"
     """The end of the names, behind a dot."""
 
-    checks_topic_ids = only_appends = True
+    checks_topic_ids = refills_destination = only_appends = True
 
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""

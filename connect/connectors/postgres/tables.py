@@ -35,6 +35,9 @@ ROWS = "\0"
 """Stands for the argument of a statement. No name has this character, whereas one may have ``%s``."""
 TABLE = """
     SELECT c.oid::bigint, EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid), row_security_active(c.oid),
+        c.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid),
+        c.relpersistence = 'u' OR EXISTS (SELECT FROM pg_inherits JOIN pg_class p ON p.oid = inhrelid
+            WHERE inhparent = c.oid AND p.relpersistence = 'u'),
         (SELECT json_agg(json_build_array(i.indisprimary, i.indimmediate AND i.indisvalid AND i.indpred IS NULL
             AND i.indexprs IS NULL, (i.indkey::int2[])[:i.indnkeyatts - 1]))
          FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique),
@@ -152,7 +155,7 @@ class PostgresTables:
         found = await self.query(TABLE, qualified(name))
         if not found:
             return None
-        oid, is_referenced, has_row_security, indexes, attributes = found[0]
+        oid, is_referenced, has_row_security, has_children, is_unlogged, indexes, attributes = found[0]
         names = {number: column for number, column, *_ in attributes or ()}
         unique = {number for _, _, numbers in indexes or () for number in numbers}
         columns = {
@@ -162,7 +165,9 @@ class PostgresTables:
         key = next((numbers for is_primary, _, numbers in indexes or () if is_primary), ())
         arbiters = [frozenset(map(names.__getitem__, numbers)) for _, is_plain, numbers in indexes or () if is_plain]
         primary_key = tuple(names[number] for number in key)
-        return Table(name, oid, columns, primary_key, arbiters, is_referenced, has_row_security=has_row_security)
+        table = Table(name, oid, columns, primary_key, [] if has_children else arbiters, is_referenced)
+        table.has_row_security, table.has_children, table.is_unlogged = has_row_security, has_children, is_unlogged
+        return table
 
     def column_type(self, declared: str, dialect: str) -> str | None:
         """See Database.column_type."""
@@ -362,7 +367,7 @@ class PostgresTables:
 
     async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
         """See Database.copy."""
-        rows = self.copied.rows_of(table, runs)
+        rows = None if table.has_children else self.copied.rows_of(table, runs)
         if rows is None:
             return False
         deletions = delete(rows.gone)

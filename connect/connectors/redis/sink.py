@@ -31,7 +31,7 @@ class RedisSink(Sink):
     length: int = 0
     """Redis keeps about so many entries of each stream. By default it keeps all."""
 
-    only_appends = True
+    only_appends = refills_destination = True
     merges_partitions = False
 
     async def open(self) -> None:

@@ -42,6 +42,17 @@ class Definition:
         """Return the statement that creates such a table."""
         return f"CREATE TABLE {quoted(table)} ({', '.join(map(' '.join, self._items))}){self._options}"
 
+    def conflict_clauses(self) -> frozenset[str]:
+        """Return the kinds of constraints whose ON CONFLICT is not ABORT: PRIMARY, UNIQUE, NULL or CHECK."""
+        found, kind = set(), ""
+        words = [word.upper() for item in self._items for word in item]
+        for number, word in enumerate(words):
+            if word in ("PRIMARY", "UNIQUE", "NULL", "CHECK"):
+                kind = word
+            elif word == "ON" and words[number + 1] == "CONFLICT" and words[number + 2] != "ABORT":
+                found.add(kind)
+        return frozenset(found)
+
     def _column(self, name: str) -> list[str]:
         columns = (item for item in self._items if item[0].upper() not in _TABLE_CONSTRAINTS)
         return next(item for item in columns if folded(_unquoted(item[0])) == folded(name))

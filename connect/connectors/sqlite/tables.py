@@ -110,10 +110,16 @@ class SqliteTables:
 
     async def describe(self, name: Name) -> Table | None:
         """See Database.describe."""
-        found = self._run("SELECT name FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE", name.table)
+        select = "SELECT name, type, sql FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
+        found = self._run(select, name.table)
         if not found:
             return None
-        stored = found[0][0]
+        stored, what, create = found[0]
+        if what == "view" or create.upper().startswith("CREATE VIRTUAL"):
+            raise TableError(
+                f"{stored} is a {'view' if what == 'view' else 'virtual table'}, which sqlite-sink does not support.",
+                hint="Set table to an ordinary table.",
+            )
         about = self._run('SELECT name, type, "notnull", dflt_value, pk, hidden FROM pragma_table_xinfo(?)', stored)
         key = tuple(row[0] for row in sorted(about, key=lambda row: row[4]) if row[4])
         indexes = self._run('SELECT name, "unique" AND NOT partial, origin FROM pragma_index_list(?)', stored)
@@ -130,7 +136,10 @@ class SqliteTables:
             for column, kind, is_not_null, default, place, hidden in about
         }
         arbiters = [frozenset(key)] if key else []
-        return Table(Name("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True)
+        table = Table(Name("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True)
+        if "CONFLICT" in create.upper():
+            table.conflict_clauses = Definition(create).conflict_clauses()
+        return table
 
     def _id(self, table: str, indexes: list[Any]) -> int:
         ids = [int(found[1]) for name, *_ in indexes if (found := MARKER.fullmatch(name))]
@@ -279,15 +288,19 @@ class SqliteTables:
                         break
 
     async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
-        """See Database.write. OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows."""
+        """See Database.write.
+
+        OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows. It also overrides those of the
+        statements in triggers, so it is only used if needed. A row that is found by its primary key cannot violate it.
+        """
         first, target = changes[0], quoted(table.name.table)
+        harmless = {"PRIMARY"} if set(first.key) == set(table.primary_key) else set()
+        abort = " OR ABORT" if table.conflict_clauses - harmless else ""
         names = [name for name in first.row or () if not table.columns[name].is_generated]
         updated = [name for name in names if name not in first.key] or names
-        insert = (
-            f"INSERT OR ABORT INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
-        )
+        insert = f"INSERT{abort} INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
         assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
-        update = f"UPDATE OR ABORT {target} SET {assignments} WHERE {_match(first)}"
+        update = f"UPDATE{abort} {target} SET {assignments} WHERE {_match(first)}"
         absent: list[Change] = []
         lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
         is_whole = not (first.lacks or first.is_obsolete or lacks_required)

@@ -49,6 +49,7 @@ class Decoder:
         self._key = {name: matched[name] for name in table.columns if name in matched}  # the field of each column
         identities = (name for name in self._key if table.columns[name].is_identity)
         self._rowid = next(identities, None) if database.dialect == "sqlite" else None
+        self._null = None if database.dialect == "sqlite" else b"null"
         self._is_exact = shape.dialect == "postgresql" and any(table.columns[name].is_ambiguous for name in self._key)
         self._is_mistyped = any(
             (column := table.column(name)) and column.type != database.column_type(declared, shape.dialect)
@@ -162,6 +163,13 @@ class Decoder:
                 self._warn(f"records with a key lack {', '.join(absent)}, so each is a new row of {self._table.name}")
             return None, change
         change.key = {name: cells[name] for name in key_fields}
+        if self._null in change.key.values():
+            is_new = not shape.key and all(cell == self._null for cell in change.key.values())
+            result = "each is a new row" if is_new else "different rows may be taken for one"
+            self._warn(f"records have NULL in the key of {self._table.name}, so {result}")
+            if is_new:
+                change.key = {}
+                return None, change
         return self._identity({field: row[field] for field in key_fields.values()}), change
 
     def tombstone(self, key: bytes | None) -> tuple[str, Change]:

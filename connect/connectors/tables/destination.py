@@ -78,6 +78,9 @@ class Table:
     is_referenced: bool = False  # by a foreign key
     ignores_case: bool = False
     has_row_security: bool = False  # whether policies apply to the sink's user
+    has_children: bool = False  # by inheritance. Its unique indexes do not cover their rows.
+    is_unlogged: bool = False  # or one of its partitions is
+    conflict_clauses: frozenset[str] = frozenset()  # see sqlite.definition.Definition.conflict_clauses
 
     def column(self, name: str) -> Column | None:
         """Return the column that a field of this name is written to."""

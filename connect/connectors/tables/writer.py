@@ -75,7 +75,7 @@ class TableSink(Sink):
     decimals: Literal["auto", "precise", "string", "double"] = "auto"
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
-    checks_topic_ids = applies_truncate = writes_rows = True
+    checks_topic_ids = refills_destination = applies_truncate = writes_rows = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
 
@@ -124,6 +124,16 @@ class Writer:
         """Read the facts about a table."""
         return await Facts.load(self.database, self._canonical(name))
 
+    async def describe(self, name: Name) -> Table | None:
+        """Return the definition of a table, and warn if it can lose rows."""
+        table = await self.database.describe(name)
+        if table is not None and table.is_unlogged:
+            self.warn(
+                f"{name} or a partition of it is UNLOGGED. A crash of PostgreSQL empties it, and the sink does not "
+                "write those rows again. Run ALTER TABLE ... SET LOGGED"
+            )
+        return table
+
     def _canonical(self, name: Name) -> Name:
         return Name(name.schema, folded(name.table)) if self._ignores_case else name
 
@@ -143,7 +153,7 @@ class Writer:
                 for name in await self.positions.tables(self.database, topic):
                     await self.database.lock(name, is_exclusive=True)
                     facts = await self.facts(name)
-                    if self.is_replaced(facts, topic, await self.database.describe(name)):
+                    if self.is_replaced(facts, topic, await self.describe(name)):
                         self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
                         await self.positions.rewind(self.database, topic, topic_id)
                         facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
@@ -273,7 +283,7 @@ class _TableWrite:
     async def run(self, runs: list[Run]) -> None:
         """Write records, and the pending changes."""
         self._facts = facts = await self._writer.facts(self.name)
-        table = await self._database.describe(self.name)
+        table = await self._writer.describe(self.name)
         runs = self._rows(runs, table)
         table = await self._table(runs, table)
         if table is None:
@@ -407,6 +417,8 @@ class _TableWrite:
                 await self._schema.follow(run, self._facts, follows_key=not self._sink.key_columns, is_new=self._is_new)
         runs = [run for run in runs if not run.shape.is_truncate]
         keyings = {topic: self._keying(topic, runs) for topic in {run.records.topic for run in runs}}
+        if self._facts.changed:  # before rows are written, since a rollback does not return the values of sequences
+            self._exclusively()
         if runs and await self._copy(runs, keyings):
             return
         is_empty = not all(keying.order for keying in keyings.values()) and await self._is_empty()
