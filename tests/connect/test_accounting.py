@@ -5,6 +5,7 @@ import itertools
 import socket
 import sqlite3
 from contextlib import asynccontextmanager, closing
+from functools import partial
 
 import aiohttp
 import msgspec
@@ -21,6 +22,7 @@ from ottla.connect.table_headers import TABLE, TableHeader
 from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import bury
 from ottla.connect.tasks.ledger import ClusterLedger, forget_positions
+from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
 
 NUMBERS = itertools.count()
@@ -202,6 +204,46 @@ async def test_deleted_records_stop_a_sink_until_its_group_is_moved(client, serv
     assert await asyncio.to_thread(command, [*remedy, "-y", "--servers", ",".join(servers)]) == 0
     await drain(client, of(name, sink))
     assert sink.values == [b"a", b"d"]
+
+
+@limited
+async def test_a_new_destination_is_written_from_the_beginning_or_from_a_seek(client, servers, name, tmp_path, caplog):
+    async def written(directory):
+        settings = {"use": "files-sink", "topics": [name], "directory": str(tmp_path / directory)}
+        await drain(client, check_connector(name, settings))
+        return (tmp_path / directory / f"{name}-0.jsonl").read_text().split()
+
+    seek = ["group", "seek", f"connect-{name}", "--to", f"{name}:0:1", "-y", "--servers", ",".join(servers)]
+    await send(client, name, b"1", b"2")
+    assert await written("first") == await written("second") == ["1", "2"]
+    assert await asyncio.to_thread(command, seek) == 0
+    assert await written("third") == ["2"]
+    assert await asyncio.to_thread(command, seek) == 0
+    assert await written("third") == ["2"]
+    assert "ignores the offset 1" in caplog.text
+
+
+@limited
+async def test_a_routed_partition_is_not_taken_for_a_new_destination(client, name):
+    class Streams(Appending):
+        refills_destination, merges_partitions = True, False
+
+        async def offsets(self, partitions):
+            return {}  # it has them under the routed name
+
+    def route(record):
+        return [Record("routed", record.value)]
+
+    sink = Streams()
+    await send(client, name, b"a")
+    for _ in range(2):
+        task = SinkTask(sink, partial(group_inputs.group_inputs, client, name, [name]), None, route)
+        work = asyncio.create_task(task.run())
+        while not (task.is_idle or work.done()):
+            await asyncio.sleep(0.01)
+        work.cancel()
+        await asyncio.wait([work])
+    assert sink.values == [b"a"]
 
 
 @limited
