@@ -12,7 +12,6 @@ import psycopg
 from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError, OttlaError, TopicNotFound
-from ottla.protocol.error_codes import ErrorCode
 
 from ...connector import Source
 from ...model import Item, Items, Position, Waiting
@@ -427,7 +426,7 @@ async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str,
     except (OttlaError, TimeoutError):  # then writing fails, too, and says why
         return {}
     found = {name: client.cluster.known_topic(name) for name in valid}
-    absent = {name: "" for name, it in found.items() if it is None or it.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+    absent = {name: "" for name, it in found.items() if it is None or it.error.name == "UNKNOWN_TOPIC_OR_PARTITION"}
     return absent | {name: it.topic_id for name, it in found.items() if it is not None and it.topic_id}
 
 
