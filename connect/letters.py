@@ -10,19 +10,20 @@ of a source may precede its transforms or its schema. These are applied first.
 
 import logging
 import time
-from collections import defaultdict
+import zlib
+from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound
+from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
 
 from .configuration import Configured
-from .model import Headers, Record
+from .model import Bad, Headers, Record
 from .table_headers import TABLE, TableHeader, header, parse_table
-from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TYPES, dead_letters_of
+from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letters_of
 from .tasks.encoding import encoded, field_values
 from .tasks.schemas import NoSchema, SchemaForm
 from .tasks.transforms import chain
@@ -31,13 +32,18 @@ Stored = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
 ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
 """The settings of a topic for a user who may not describe them."""
+HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
+"""The default partitioners: that of Ottla and Java, and that of librdkafka."""
+SAMPLE_KEYS = 20
+"""So many of the last keys of each partition show which partitioner a topic's producers use."""
 
 log = logging.getLogger("ottla.connect")
 
 NEWER_RECORD = "the topic has a newer record of the same key"
 NEWER_LETTER = "there is a newer dead letter of the same key"
 NEWER_GENERATION = "the table was truncated or copied again since"
-SUPERSEDED = (NEWER_RECORD, NEWER_LETTER, NEWER_GENERATION)
+DUPLICATE = "there is another dead letter of the same record"
+SUPERSEDED = (NEWER_RECORD, NEWER_LETTER, NEWER_GENERATION, DUPLICATE)
 """The reasons to skip a letter that lose nothing."""
 CUT = "the value had been cut for its size"
 NO_TOPIC = "the letter names no topic"
@@ -45,6 +51,8 @@ NO_HISTORY = "records since then were deleted from the topic, and one of them ma
 NO_ORDER = "the topic has a record of the same key, and timestamps do not show which is newer"
 NO_LETTER_ORDER = "dead letters of the same key are in several partitions, and it is not known which is newer"
 NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
+MOVED = "the topic has got more partitions, and the key may belong to another one now"
+NO_ORIGINAL = "the topic has a schema, the letter has the value as JSON, and the original record cannot be read"
 DROPPED = "the transforms drop the record"
 REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
 
@@ -90,7 +98,7 @@ class _Rows:
         self.letters = [each for each in letters if each.identity != ()]
         self._fields = {each.identity or () for each in self.letters}
         self._wanted = {(each.identity, _row_of(each)) for each in self.letters}
-        self._last: defaultdict[object, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
+        self._last: defaultdict[object, dict[int, int]] = defaultdict(dict)  # offsets by partition
 
     def add(self, record: Stored) -> None:
         kinds: list[object] = ["any"] if self.letters else []
@@ -101,8 +109,7 @@ class _Rows:
             elif (fields, row) in self._wanted:
                 kinds.append((fields, row))
         for kind in kinds:
-            offset, time_ms = self._last[kind].get(record.partition, (0, 0))
-            self._last[kind][record.partition] = max(offset, record.offset), max(time_ms, record.timestamp_ms)
+            self._last[kind][record.partition] = max(self._last[kind].get(record.partition, 0), record.offset)
 
     def objection(self, letter: DeadLetter) -> str | None:
         """Return why a letter must not be written again, or None."""
@@ -120,12 +127,11 @@ class _Rows:
 
     def _order(self, letter: DeadLetter, kind: object) -> str | None:
         found = None
-        for partition, (offset, time_ms) in self._last[kind].items():
-            is_same = partition == letter.number("partition")
-            if offset > (letter.number("offset") or 0) if is_same else time_ms > letter.record.timestamp_ms:
-                return NEWER_RECORD
-            if not is_same and time_ms == letter.record.timestamp_ms:
+        for partition, offset in self._last[kind].items():
+            if partition != letter.number("partition"):
                 found = NO_ORDER
+            elif offset > (letter.number("offset") or 0):
+                return NEWER_RECORD
         return found
 
 
@@ -145,15 +151,45 @@ def _group(name: str) -> str:
     return f"{dead_letters_of(name)}-retried"
 
 
-async def waiting_letters(client: Client, name: str) -> list[DeadLetter]:
-    """Return the dead letters of a connector that were not retried yet."""
+async def _retried_offsets(client: Client, name: str) -> dict[int, int]:
     try:
         partitions = (await client.admin.describe_group(_group(name))).partitions
-        done = {each.partition: each.committed or 0 for each in partitions}
+        return {each.partition: each.committed or 0 for each in partitions}
     except OttlaError as error:
         if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
             raise
-        done = {}
+        return {}
+
+
+async def expired_letters(client: Client, name: str) -> int:
+    """Return how many letters were deleted without a retry, at most: transaction markers have offsets, too."""
+    done = await _retried_offsets(client, name)
+    try:
+        async with client.consumer(dead_letters_of(name)) as consumer:
+            starts = await consumer.beginning_offsets()
+    except TopicNotFound:
+        return 0
+    return sum(max(0, start - done.get(partition, 0)) for partition, start in starts.items())
+
+
+async def _handled_offsets(client: Client, name: str, letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
+    """Return the offsets after these letters and the markers that follow, which would later count as expired."""
+    done: dict[int, int] = {}
+    for letter in letters:
+        done[letter.record.partition] = max(done.get(letter.record.partition, 0), letter.record.offset + 1)
+    if not done:
+        return {}
+    async with client.consumer(dead_letters_of(name)) as consumer:
+        ends = await consumer.end_offsets()
+        async for record in consumer.read_to_end(dict(ends)):
+            if record.offset >= done.get(record.partition, 0):
+                ends[record.partition] = min(ends[record.partition], record.offset)
+    return {(dead_letters_of(name), number): max(offset, ends[number]) for number, offset in done.items()}
+
+
+async def waiting_letters(client: Client, name: str) -> list[DeadLetter]:
+    """Return the dead letters of a connector that were not retried yet, with the timestamps of their records."""
+    done = await _retried_offsets(client, name)
     try:
         async with client.consumer(dead_letters_of(name)) as consumer:
             found = [_letter(record) async for record in consumer.read_to_end()]
@@ -164,6 +200,8 @@ async def waiting_letters(client: Client, name: str) -> list[DeadLetter]:
 
 def _letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
     about = {key.removeprefix(PREFIX): (value or b"").decode("utf-8", "replace") for key, value in record.headers}
+    if about.get("timestamp", "").isdecimal():
+        record = record._replace(timestamp_ms=int(about["timestamp"]))
     return DeadLetter(record, about.get("topic", ""), about.get("exception.message", ""))
 
 
@@ -180,12 +218,19 @@ class _History:
         self._last: defaultdict[bytes | None, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
         self._generations: dict[tuple[str, str, str], int] = {}
         self._truncated_ms: int | None = None
+        self._samples: defaultdict[int, deque[bytes]] = defaultdict(lambda: deque(maxlen=SAMPLE_KEYS))
+        self._fitting: dict[tuple[int, int], bool] = {}
+        self.has_schema = False
         for each in letters:
             self._add_generation(each.record)
 
     def add(self, record: Stored) -> None:
         self.rows.add(record)
         key = _canonical(record.key)
+        if record.key is not None:
+            self._samples[record.partition].append(record.key)
+        if record.value is not None and len(record.value) > 5 and record.value[:2] == b"\0\0":  # magic byte and id
+            self.has_schema = True
         letter = self._places.get((record.partition, record.offset))
         if letter is not None and letter.record.timestamp_ms == record.timestamp_ms:
             self._originals[record.partition, record.offset] = record
@@ -217,17 +262,57 @@ class _History:
         if (reason := self.rows.objection(letter)) is not None:
             return reason
         if record.key is None:
+            if self.has_schema and self.may_be_decoded(letter):
+                return NO_ORIGINAL
             return NO_HISTORY if letter.identity != () and self.original(letter) is None else None
         if letter.number("offset") is None:
             return self._against_source(record)
         original = self.original(letter)
-        for partition, (offset, time_ms) in self._last[_canonical((original or record).key)].items():
-            if original is not None and partition == original.partition:
-                if offset > original.offset:
-                    return NEWER_RECORD
-            elif time_ms >= record.timestamp_ms:  # the topic has got more partitions, or was compacted
+        last, partition = self._last[_canonical((original or record).key)], letter.number("partition")
+        if partition in last:
+            offset, time_ms = last[partition]
+            if original is not None and offset > original.offset:
+                return NEWER_RECORD
+            if original is None and time_ms >= record.timestamp_ms:  # the topic was compacted
                 return NEWER_RECORD if time_ms > record.timestamp_ms else NO_ORDER
-        return NO_HISTORY if original is None else None
+        if last.keys() - {partition}:  # the timestamps of producers do not order partitions
+            return NO_ORDER
+        if original is None:
+            return NO_HISTORY
+        return MOVED if self._may_have_moved(original, letter.number("partitions")) else None
+
+    def may_be_decoded(self, letter: DeadLetter) -> bool:
+        """Return whether only a sink's letter has a value, and that is JSON, as which sinks get those with a schema."""
+        if letter.number("offset") is None or self.original(letter) is not None:
+            return False
+        try:
+            msgspec.json.decode(letter.record.value or b"")
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return False
+        return True
+
+    def _may_have_moved(self, original: Stored, count_then: int | None) -> bool:
+        """Return whether later records of a key may go to another partition, because the topic has grown."""
+        count, hashes = len(self.ends), [each(original.key or b"") for each in HASHES]
+        if count_then and count_then < count:
+            return {each % count for each in hashes if each % count_then == original.partition} != {original.partition}
+        staying = [index for index, each in enumerate(hashes) if each % count == original.partition]
+        if any(self._fits(index, earlier) for index in staying for earlier in range(count, 0, -1)):
+            return False
+        # Either the producer chooses partitions itself, or the topic had grown before the letter was made.
+        return any(
+            each % earlier == original.partition and self._fits(index, earlier)
+            for index, each in enumerate(hashes)
+            for earlier in range(1 if len(self._samples) > 1 else 2, count)
+        )
+
+    def _fits(self, index: int, earlier: int) -> bool:
+        """Return whether one of HASHES explains the last keys, with an earlier partition count or the current one."""
+        if (index, earlier) not in self._fitting:
+            found = ((number, HASHES[index](key)) for number, keys in self._samples.items() for key in keys)
+            fits = all(number in (each % earlier, each % len(self.ends)) for number, each in found)
+            self._fitting[index, earlier] = fits
+        return self._fitting[index, earlier]
 
     def _against_source(self, record: Stored) -> str | None:
         newest_ms = max((time_ms for _, time_ms in self._last[_canonical(record.key)].values()), default=None)
@@ -248,10 +333,33 @@ def _table_of(headers: Headers) -> TableHeader | None:
 
 async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter]) -> _History:
     history = _History(letters)
-    if all(
+    is_unordered = all(
         each.record.key is None and each.identity == () and _table_of(each.record.headers) is None for each in letters
-    ):
-        return history
+    )
+    if not is_unordered or any(map(history.may_be_decoded, letters)):
+        try:
+            await _read_topic(client, topic, letters, history)
+        except NotAuthorized:
+            if not is_unordered:
+                raise
+    if not history.has_schema and any(each.record.key is None and history.may_be_decoded(each) for each in letters):
+        history.has_schema = await _has_schema(client, topic)
+    return history
+
+
+async def _has_schema(client: Client, topic: str) -> bool:
+    try:
+        await SchemaForm(client).written(Record(topic, b"{}"))
+    except NoSchema as error:
+        if error.retriable:
+            raise
+        return False
+    except Bad:  # the value does not fit the schema
+        pass
+    return True
+
+
+async def _read_topic(client: Client, topic: str, letters: Sequence[DeadLetter], history: _History) -> None:
     now_ms = time.time_ns() // 1_000_000
     try:
         async with client.consumer(topic) as consumer:
@@ -263,7 +371,7 @@ async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter
                     trimmed[record.partition] = record.timestamp_ms
         config = {entry.name: entry.value or "" for entry in await client.admin.topic_config(topic)}
     except TopicNotFound:
-        return history
+        return
     except NotAuthorized as error:
         if error.operation != "describe-configs":
             raise
@@ -272,7 +380,6 @@ async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter
             log.warning("%s is assumed to keep tombstones for a day: %s", topic, error)
     compacted_ms = now_ms - int(config["delete.retention.ms"]) if "compact" in config["cleanup.policy"] else 0
     history.forgets_before_ms = max([compacted_ms, *trimmed.values()])
-    return history
 
 
 class _Overtaken(OttlaError):
@@ -355,19 +462,16 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
         for topic in {each.topic for each in letters if each.topic}
     }
     chosen, skipped = _choose(letters, histories)
-    done: dict[tuple[str, int], int] = {}
-    for letter in given:
-        place = letter.record.topic, letter.record.partition
-        done[place] = max(done.get(place, 0), letter.record.offset + 1)
+    done = await _handled_offsets(client, name, given)
     sent: defaultdict[str, dict[tuple[int, bytes | None], int]] = defaultdict(dict)  # offsets by partition and key
     own: set[tuple[str, int, int | None]] = set()
     async with client.transaction(_group(name)) as transaction:
         for kept in (letter.record for letter, reason in left if reason == REFUSED_AGAIN):
             first = str(kept.offset).encode()
             marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
-            await transaction.send(
-                kept.topic, kept.value, kept.key, marked, partition=kept.partition, timestamp_ms=kept.timestamp_ms
-            )
+            if header(marked, TIME) is None:
+                marked += ((TIME, str(kept.timestamp_ms).encode()),)
+            await transaction.send(kept.topic, kept.value, kept.key, marked, partition=kept.partition)
         for letter in chosen:
             record = histories[letter.topic].original(letter) or letter.record
             headers = tuple(each for each in record.headers if not each[0].startswith(PREFIX))
@@ -423,6 +527,7 @@ def _choose(
     rows = ((each, (each.topic, _canonical(each.record.key))) for each in in_order)
     unclear = {row for each, row in rows if _may_follow(each, newest[row])}
     chosen, skipped = [], []
+    seen: set[tuple[object, ...]] = set()
     for letter in in_order:
         reason = histories[letter.topic].objection(letter) if letter.topic else NO_TOPIC
         last = newest[letter.topic, _canonical(letter.record.key)]
@@ -435,6 +540,11 @@ def _choose(
                 reason = NEWER_LETTER
         if reason is None and not letter.is_whole and histories[letter.topic].original(letter) is None:
             reason = CUT
+        if reason is None and (offset := letter.number("offset")) is not None:
+            stored = histories[letter.topic].original(letter) or letter.record
+            origin = letter.topic, letter.number("partition"), offset, stored.timestamp_ms, stored.value
+            reason = DUPLICATE if origin in seen else None
+            seen.add(origin)
         if reason is None:
             chosen.append(letter)
         else:

@@ -4,7 +4,16 @@ from pathlib import Path
 
 from ottla.client import ConfigError
 from ottla.connect.configuration import read_file
-from ottla.connect.letters import DROPPED, REFUSED_AGAIN, SUPERSEDED, DeadLetter, retry, waiting_letters
+from ottla.connect.letters import (
+    DROPPED,
+    REFUSED_AGAIN,
+    SUPERSEDED,
+    DeadLetter,
+    expired_letters,
+    retry,
+    waiting_letters,
+)
+from ottla.connect.tasks.dead_letters import dead_letters_of
 
 from ..incomplete import incomplete
 from ..options import confirm
@@ -25,6 +34,15 @@ def show_dead(name: str, servers: str, output: Output) -> None:
     if output is Output.table:
         rows = [{**row, "value": (row["value"] or "")[:VALUE_MAX]} for row in rows]
     show_rows(rows, ("topic", "key", "value", "error"), output)
+    _report_expired(name, servers)
+
+
+def _report_expired(name: str, servers: str) -> None:
+    if count := with_client(servers, lambda client: expired_letters(client, name)):
+        talk(
+            f"Up to {counted(count, 'dead letter')} expired without a retry. To keep them longer, run: "
+            f"ottla topic set {dead_letters_of(name)} retention.ms=-1"
+        )
 
 
 def _text(given: bytes | None) -> str | None:
@@ -37,6 +55,7 @@ def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -
     if file is not None and source is None:
         raise ConfigError(f"{file} has no connector {name}.")
     letters: list[DeadLetter] = with_client(servers, lambda client: waiting_letters(client, name))
+    _report_expired(name, servers)
     if not letters:
         talk(f"{name} has no dead letters.")
         return

@@ -150,6 +150,17 @@ async def fetch_commits(
     }
 
 
+async def fetch_topic_metadata(consumer: GroupPlaces, topic: str, partitions: int) -> list[str]:
+    """Return the metadata of the group's commits in a topic, also for the partitions of other members."""
+    found = await consumer._parts.commits.fetch(pair((topic, number)) for number in range(partitions))
+    return [commit.metadata for commit in found.values() if commit.offset is not None]
+
+
+def stable_offsets(consumer: GroupPlaces) -> dict[tuple[str, int], int | None]:
+    """Return the last stable offsets of the partitions in which an open transaction hides records."""
+    return {key: found.high_watermark for key, found in consumer._fetcher.partitions.items() if found.is_unstable}
+
+
 async def commit_with_metadata(consumer: GroupPlaces, commits: Mapping[tuple[str, int], tuple[int, str]]) -> None:
     """Commit an offset and its metadata for assigned partitions. Raises what ``GroupConsumer.commit`` raises."""
     places = {}

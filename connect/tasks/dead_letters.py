@@ -1,8 +1,9 @@
 """Dead letters of connectors: records that could not be written, with the reason in their headers."""
 
+from contextlib import suppress
 from typing import Any
 
-from ottla.client import Client, ConfigError, NotAuthorized, Producer, RecordTooLarge
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, RecordTooLarge
 from ottla.client.produce.encoding import header_list
 from ottla.client.records import why_no_timestamp
 
@@ -26,12 +27,14 @@ IDENTITY = f"{PREFIX}sink.identity"
 """The header of a sink's letter with the fields that identify its row: a JSON list, or null if they are not known."""
 ORDER = f"{PREFIX}source.order"
 """The header of a source's letters, which are all in partition 0: empty, or the first offset of one that was kept."""
+TIME = f"{PREFIX}timestamp"
+"""The header with the record's timestamp. The letter has the time when it was made, from which retention counts."""
 TEXT_MAX = 2_000
 """Longer reasons are cut."""
 
 
-def letter(name: str, bad: Bad) -> Record:
-    """Return the dead letter of a record. The first headers are those of Kafka Connect."""
+def letter(name: str, bad: Bad, partitions: int | None = None) -> Record:
+    """Return the dead letter of a record whose topic has so many partitions. The first headers are Kafka Connect's."""
     record, value = bad.record, _bytes(bad.record.value)
     about: dict[str, Any] = {
         "connector.name": name,
@@ -42,6 +45,8 @@ def letter(name: str, bad: Bad) -> Record:
         "offset": record.offset,
         "source.unit": _text(bad.unit),
         "source.position": _text(bad.position),
+        "timestamp": None if why_no_timestamp(record.timestamp_ms) else record.timestamp_ms,
+        "partitions": partitions,
     }
     extra: Headers = tuple((PREFIX + key, str(value).encode()) for key, value in about.items() if value is not None)
     if record.offset is None and record.timestamp_ms is not None:
@@ -56,9 +61,8 @@ def letter(name: str, bad: Bad) -> Record:
         extra += ((f"{PREFIX}headers", ascii(record.headers).encode()),)
     else:
         extra = (*header_list(record.headers), *extra)
-    time_ms = None if why_no_timestamp(record.timestamp_ms) else record.timestamp_ms
     partition = 0 if record.offset is None else None  # the letters of a sink are ordered by their records' offsets
-    return Record(dead_letters_of(name), value, _bytes(record.key), extra, time_ms, partition=partition)
+    return Record(dead_letters_of(name), value, _bytes(record.key), extra, partition=partition)
 
 
 def _type(given: Any) -> str:
@@ -108,14 +112,22 @@ async def bury(client: Client, name: str, bad: list[Bad]) -> None:
 async def _bury(client: Client, name: str, bad: list[Bad]) -> None:
     async with client.producer() as producer:
         for each in bad:
+            made = letter(name, each, await _partition_count(client, each.record))
             try:
-                await _send(producer, letter(name, each))
+                await _send(producer, made)
             except RecordTooLarge:
                 await admit_large_letters(client, dead_letters_of(name))
                 try:
-                    await _send(producer, letter(name, each))
+                    await _send(producer, made)
                 except RecordTooLarge as error:
                     raise _too_large(name, each) from error
+
+
+async def _partition_count(client: Client, record: Record) -> int | None:
+    if record.offset is not None and record.key is not None:
+        with suppress(OttlaError):
+            return len((await client.cluster.topic(record.topic, timeout_s=0)).partitions)
+    return None
 
 
 async def _send(producer: Producer[bytes, bytes], made: Record) -> None:

@@ -12,7 +12,7 @@ import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
 from ottla.client.cluster.callbacks import CallbackFailed
-from ottla.client.group.positions import has_backlog, has_unfinished
+from ottla.client.group.positions import has_backlog, has_unfinished, stable_offsets
 from ottla.client.schemas.readable import Readable, ReadableCodec, Row
 
 from ..connector import Sink
@@ -30,6 +30,8 @@ SESSION_S = 6.0
 """If a sink dies, another process goes on with its partitions after this time."""
 LOOK_S = 1.0
 """How often missing topics are looked for, and the positions of an idle sink are committed."""
+BLOCKED_S = 5.0
+"""A sink reports an open transaction that has hidden records for this time."""
 READ_BYTES = 16 << 20
 """The bytes that a sink reads at once, unless its batches are larger."""
 
@@ -120,6 +122,7 @@ class CheckedInputs(GroupInputs):
         self._begun: set[Place] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
+        self._blocked_s: dict[tuple[Place, int | None], float] = {}  # since when a last stable offset has not moved
 
     def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
@@ -166,6 +169,8 @@ class CheckedInputs(GroupInputs):
     def is_behind(self) -> bool:
         """See TrackedInputs.is_behind."""
         consumer = self._consumer
+        if self._progress.is_waiting("transactions"):
+            return True
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
         is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records on their way
@@ -179,10 +184,20 @@ class CheckedInputs(GroupInputs):
         """See TrackedInputs.suspect."""
         await self._positions.suspect(self._consumer, records)
 
+    def _report_transactions(self) -> None:
+        now_s = self._progress.now_s()
+        self._blocked_s = {each: self._blocked_s.get(each, now_s) for each in stable_offsets(self._consumer).items()}
+        blocked = {place: since_s for (place, _), since_s in self._blocked_s.items() if now_s - since_s >= BLOCKED_S}
+        names = ", ".join(f"{topic}-{partition}" for topic, partition in sorted(blocked))
+        self._progress.wait_for("transactions", f"an open transaction in {names} to end" if blocked else "")
+        if blocked:
+            self._progress.behind_since(min(blocked.values()))
+
     async def watch(self, missing: Sequence[str]) -> None:
         """Commit the positions of an idle sink. Close the consumer between two batches if a missing topic appears."""
         while not (self._has_new_topic and self._is_fetching) and not self._consumer.closed:
             await asyncio.sleep(LOOK_S / 100 if self._has_new_topic else LOOK_S)
+            self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
                 if self._is_fetching:
                     await self._positions.advance(self._consumer, self._begun & self._consumer.assignment)
@@ -222,6 +237,7 @@ async def group_inputs(
             if not inputs.consumer.closed:  # otherwise it is leaving the group
                 watching.cancel()
             await asyncio.wait([watching])
+            progress.wait_for("transactions", "")
 
 
 async def _existing(client: Client, topics: Sequence[str]) -> list[str]:

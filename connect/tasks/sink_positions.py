@@ -15,7 +15,13 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.group.positions import commit_with_metadata, fetch_commits, finished_offsets, topic_id_of
+from ottla.client.group.positions import (
+    commit_with_metadata,
+    fetch_commits,
+    fetch_topic_metadata,
+    finished_offsets,
+    topic_id_of,
+)
 
 from ..connector import Sink
 from ..model import Bad, Record
@@ -30,12 +36,14 @@ PASSED = "the sink could not write it, but wrote later records, and was interrup
 
 
 class Note(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The metadata of a commit of a sink that stores offsets."""
+    """The metadata of a sink's commit."""
 
     written: int | None = None
     """The destination's offset. If it still has that, no record before the commit is missing there."""
     suspects_end: int | None = None
     """The records from the commit up to this offset have failed. If the destination is further, it lacks them."""
+    partitions: int | None = None
+    """The topic's partition count. The sink must read partitions that were added later from offset 0."""
 
 
 class Positions(NamedTuple):
@@ -170,6 +178,7 @@ class SinkPositions:
         self._bury = bury
         self._committed: dict[Place, int] = {}  # by this member, since it has got the partition
         self._written: dict[Place, int] = {}
+        self._partitions: dict[str, int] = {}
 
     async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[Place]) -> None:
         """Move newly assigned partitions to their first offsets. Raises ConfigError."""
@@ -185,9 +194,14 @@ class SinkPositions:
         commits = await fetch_commits(consumer, places)
         starts: Mapping[Place, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
         ends: Mapping[Place, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
+        counts = {topic: len((await self._client.cluster.topic(topic)).partitions) for topic in ids}
+        for topic, partition in places:
+            counts[topic] = max(counts[topic], partition + 1)
         for place in places:
             committed, metadata = commits.get(place, (None, ""))
             known = Positions(starts[place], ends[place], committed, stored.get(place), _note(metadata))
+            if committed is None and known.stored is None and known.start > 0:
+                known = await self._without_commit(consumer, place, known, counts[place[0]])
             offset = first_offset(self._name, place, known, refills=sink.refills_destination)
             until = known.note.suspects_end
             if until is not None and committed is not None and (known.stored or 0) > committed:
@@ -198,6 +212,19 @@ class SinkPositions:
             self._written.pop(place, None)
             if known.stored is not None:
                 self._written[place] = known.stored
+        self._partitions.update(counts)
+
+    async def _without_commit(
+        self, consumer: GroupConsumer[bytes, bytes], place: Place, known: Positions, count: int
+    ) -> Positions:
+        """Return the positions of a trimmed partition without a commit. One that was added begins at offset 0."""
+        notes = [_note(each) for each in await fetch_topic_metadata(consumer, place[0], count)]
+        if any(note.partitions is not None and note.partitions <= place[1] for note in notes):
+            return known._replace(committed=0)
+        if notes:  # the records may have been deleted before the sink's first start
+            message = "%s has no position in %s-%d, and begins at offset %d. Earlier records were deleted."
+            log.warning(message, self._name, *place, known.start)
+        return known
 
     async def _bury_passed(self, place: Place, begin: int, end: int) -> None:
         """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
@@ -226,7 +253,7 @@ class SinkPositions:
         """Commit offsets of the partitions that the member still has."""
         commits = {}
         for place in offsets.keys() & consumer.assignment:
-            note = Note(self._written.get(place), (suspects_ends or {}).get(place))
+            note = Note(self._written.get(place), (suspects_ends or {}).get(place), self._partitions.get(place[0]))
             commits[place] = offsets[place], "" if note == Note() else msgspec.json.encode(note).decode()
         await commit_with_metadata(consumer, commits)
         self._committed.update({place: offset for place, (offset, _) in commits.items()})

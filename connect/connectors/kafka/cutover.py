@@ -119,7 +119,8 @@ class _Translation:
             config, here = await config_of(admin, name), self._source.name_here(name)
             known = self.places.get(name, {}).get(COPY_ID)
             if known is not None and known != await copy_id(self._client, here):
-                raise ConfigError(f"the copy {here} was deleted.", hint="Run the source, which copies it again.")
+                message = f"the copy {here} was deleted, or `topic` has changed."
+                raise ConfigError(message, hint="Run the source, which copies it again.")
             if "compact" in config.get("cleanup.policy", ""):
                 compacted.add(name)
             if later := deferred(config):

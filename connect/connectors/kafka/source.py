@@ -266,7 +266,8 @@ class _Reading:
             log.warning("%s was recreated in Kafka, and is copied from its start; the old one was at %s", name, place)
             place = {key: value for key, value in place.items() if key == COPY_ID} | {ID: topic.id}
         if self._client is not None and place and await self._has_lost_copy(self._client, name, place):
-            log.warning("the copy of %s was deleted, so it is copied again from its start", name)
+            message = "%s is copied again from its start into %s: its copy was deleted, or `topic` has changed"
+            log.warning(message, name, self._source.name_here(name))
             place = {}
         offsets = {number: self._first_offset(name, number, place, logs[number]) for number in logs}
         if self._client is not None:
@@ -289,7 +290,8 @@ class _Reading:
         async with client.consumer(here) as consumer:
             async for _ in consumer.read_to_end():
                 raise ConfigError(
-                    f"{here} was deleted and created again, so it lacks the earlier records of {name}.",
+                    f"{here} was deleted and created again, or `topic` has changed, "
+                    f"so it lacks the earlier records of {name}.",
                     hint=f"Delete {here} while the source is stopped. It is then copied again from its start.",
                 )
         return True
