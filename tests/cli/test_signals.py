@@ -3,6 +3,7 @@
 import itertools
 import json
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -25,7 +26,8 @@ def servers() -> Iterator[LocalCluster]:
 @pytest.mark.parametrize("command", [COMMAND[1:], [str(Path(sys.executable).with_name("ottla"))]], ids=["-m", "script"])
 def test_ctrl_c_before_the_command_has_begun(command: list[str]) -> None:
     """The module ``typing`` is loaded before ``main`` can be called."""
-    _interrupted([*command, "topic", "ls"], "typing")
+    with socket.create_server(("127.0.0.1", 0)) as silent:  # so the command cannot end before the signal
+        _interrupted([*command, "topic", "ls", "--servers", f"127.0.0.1:{silent.getsockname()[1]}"], "typing")
 
 
 def test_ctrl_c_is_handled_before_other_modules_are_loaded() -> None:

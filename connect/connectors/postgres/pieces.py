@@ -264,19 +264,23 @@ class Reader:
         """Return the next rows of a table in the order of its primary key, and the key of the last one."""
         comma, key = sql.SQL(", "), table.key
         compared = comma.join(map(self._compared, key))
+        later: sql.Composable = sql.SQL("true")
         if after is not None:
             values = comma.join(self._cast(column, sql.Literal(it)) for column, it in zip(key, after, strict=True))
-            conditions = [*conditions, sql.SQL("({}) > ({})").format(compared, values)]
+            later = sql.SQL("({}) > ({})").format(compared, values)
         documents = [] if self._as_texts else [column for column in table.columns if self._kind(column) in JSON]
         null = sql.SQL("CASE WHEN btrim({}::text, E' \\t\\r\\n') = 'null' THEN '1' ELSE '0' END")
         fields = {f"k{rank}": self._text(column) for rank, column in enumerate(key)}
-        fields["doc"] = self._document(table)
+        fields["doc"], joined = self._document(table)
         if documents:
             fields["nulls"] = sql.SQL(" || ").join(null.format(_name(column)) for column in documents)
-        inner = sql.SQL("SELECT {} FROM {} t WHERE {} ORDER BY {} LIMIT {}").format(
+        inner = sql.SQL("SELECT {} FROM (SELECT {} FROM {} WHERE {}) t{} WHERE {} ORDER BY {} LIMIT {}").format(
             comma.join(sql.SQL("{} AS {}").format(value, sql.Identifier(name)) for name, value in fields.items()),
+            comma.join(sql.Identifier(column.name) for column in table.columns),
             _relation(table),
             sql.SQL(" AND ").join(conditions or [sql.SQL("true")]),
+            joined,
+            later,
             compared,
             count,
         )
@@ -303,17 +307,21 @@ class Reader:
         self._counts[str(table), is_piece] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
         return size
 
-    def _document(self, table: Table) -> sql.Composable:
-        """Return the expression of a row. The server writes JSON faster, with the values of ``json_value``."""
+    def _document(self, table: Table) -> tuple[sql.Composable, sql.Composable]:
+        """Return the expression of a row, and what FROM needs for it.
+
+        The server writes JSON faster, with the values of ``json_value``.
+        """
         if self._as_texts:
-            return sql.SQL("array_to_json(ARRAY[{}])::text").format(sql.SQL(", ").join(map(self._text, table.columns)))
+            texts = sql.SQL(", ").join(map(self._text, table.columns))
+            return sql.SQL("array_to_json(ARRAY[{}])::text").format(texts), sql.SQL("")
         values = []
         for column in table.columns:
             kind = self._kind(column)
             value = _name(column) if kind in SAME_IN_JSON else self._text(column)
             value = sql.SQL("{}::int8").format(_name(column)) if kind == OID else value
             values.append(sql.SQL("{} AS {}").format(value, sql.Identifier(column.name)))
-        return sql.SQL("(SELECT row_to_json(r.*)::text FROM (SELECT {}) r)").format(sql.SQL(", ").join(values))
+        return sql.SQL("row_to_json(r.*)::text"), sql.SQL(", LATERAL (SELECT {}) r").format(sql.SQL(", ").join(values))
 
     def _kind(self, column: Attribute) -> int:
         return json_kind(self._types.known[column.type, column.modifier].type)
