@@ -3,13 +3,14 @@
 import json
 import subprocess
 import sys
+from decimal import Decimal
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ottla.connect import Record
+from ottla.connect import Bad, Record
 from ottla.connect.connectors.dlt import DltSink, DltSource
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
@@ -64,9 +65,15 @@ async def test_rows_are_merged_by_their_keys(directory: Path) -> None:
     assert isinstance(sink, DltSink)
     await sink.open()
     await sink.write(Batch(Record("people", b'{"id": %d, "name": "n"}' % number) for number in range(3)))
-    await sink.write(Batch([Record("people", b'{"id": 1, "name": "new", "age": 3}'), Record("people")]))
+    changes = [Record("people", b'{"id": 1, "name": "%b", "age": 3}' % name) for name in (b"a", b"z", b"new")]
+    changes.append(Record("people", b'{"id": 2, "name": "n", "sum": 1234567890123456.78}'))
+    await sink.write(Batch([*changes, Record("people")]))
+    assert sink.skipped_records == 1
+    with pytest.raises(Bad, match="does not have id"):
+        await sink.write(Batch([Record("people", b'{"name": "nobody"}')]))
     with duckdb.connect(str(directory / "ottla_shop.duckdb")) as database:
         found = database.execute("SELECT id, name, age FROM shop.people ORDER BY id").fetchall()
+        assert database.execute("SELECT max(sum) FROM shop.people").fetchone() == (Decimal("1234567890123456.78"),)
     assert found == [(0, "n", None), (1, "new", 3), (2, "n", None)]
 
 

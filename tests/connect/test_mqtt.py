@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
+from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryLedger, MemoryOutputs
@@ -78,3 +79,42 @@ async def test_an_address_of_something_else_is_refused() -> None:
     pytest.importorskip("paho.mqtt")
     with pytest.raises(ConfigError, match="url is not the address of an MQTT broker"):
         await begin("http://127.0.0.1", MemoryLedger())
+
+
+@pytest.mark.real_system
+@limited
+async def test_each_source_has_its_session_and_gets_a_retained_message_once() -> None:
+    with mosquitto() as url:
+        from paho.mqtt import publish
+
+        ledgers = {"doors": MemoryLedger(), "meters": MemoryLedger()}
+
+        async def send(topic: str, text: str, retain: bool = False) -> None:
+            port = int(url.rpartition(":")[2])
+            await asyncio.to_thread(publish.single, topic, text, 1, retain, "127.0.0.1", port)
+
+        async def read(name: str, filters: str, last: str) -> list[bytes | None]:
+            """Run a source until it has a message that is sent after its start."""
+            settings = {"use": "mqtt-source", "url": url, "filters": filters, "topic": "t"}
+            source, ledger = check_connector(name, settings).make(), ledgers[name]
+            task = SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0)  # type: ignore[arg-type]
+            running = asyncio.create_task(task.run())
+            while not task.is_idle:
+                assert not running.done()
+                await asyncio.sleep(0.01)
+            await send(last, "last")
+            while not (task.is_idle and ledger.records and ledger.records[-1].value == b"last"):
+                await asyncio.sleep(0.01)
+            running.cancel()
+            await asyncio.wait([running])
+            found = [value for _, _, value in ledger.seen if value != b"last"]
+            ledger.records.clear()
+            return found
+
+        await send("doors/1", "open", retain=True)
+        assert await read("doors", "doors/#, locks/#", "doors/2") == [b"open"]
+        assert await read("meters", "meters/#", "meters/2") == []
+        for topic in ("doors/2", "locks/1", "meters/1"):
+            await send(topic, topic)
+        assert await read("meters", "meters/#", "meters/2") == [b"meters/1"]
+        assert await read("doors", "doors/#", "doors/2") == [b"doors/2"]

@@ -115,3 +115,33 @@ async def test_each_part_of_a_routed_record_is_an_entry(url: str, monkeypatch: p
         records = [Record("t", value) for value in ("a b", "", "c")]
         found = await check_sink(lambda: configured(RedisSink, {"url": url}), records, read, every=10)
     assert found == [(b"1-0", b"a"), (b"1-1", b"b"), (b"3-0", b"c")]
+
+
+@limited
+async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
+    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSource, source
+
+    monkeypatch.setattr(source, "WAIT_MS", None)
+    ledger = testing.MemoryLedger()
+
+    async def read() -> list[bytes | None]:
+        before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "short", "value": "v"})
+        return [value for _, _, value in await read_source(made, ledger)][before:]
+
+    async with Redis.from_url(url) as client:
+        for numbers, expected in (([1, 2], [b"1", b"2"]), ([3, 4], [b"3", b"4"]), ([5, 6, 7, 8, 9], [b"8", b"9"])):
+            assert "missed" not in caplog.text
+            for number in numbers:
+                await client.xadd("short", {"v": number}, id=f"{number}-0", maxlen=2, approximate=False)
+            assert await read() == expected
+        assert "has missed 3 entries of short after 4-0" in caplog.text
+        await client.delete("short")
+        await client.xadd("short", {"other": "x"}, id="1-0")
+        assert await read() == [b"the entry has no field v"]
+        ledger.stored = dict.fromkeys(ledger.stored, b'{"position":"1-0"}')  # a released one
+        await client.xadd("short", {"v": "next"})
+        assert await read() == [b"next"]

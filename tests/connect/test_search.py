@@ -5,7 +5,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from ottla.connect import Record
+from ottla.client import connect
+from ottla.client.testing import cluster
+from ottla.connect import Bad, Record
 from ottla.connect.connectors.search import SearchSink
 from ottla.connect.model import Batch, DestinationError
 from ottla.connect.settings import configured
@@ -21,6 +23,31 @@ async def test_documents_are_those_of_the_last_records() -> None:
         await check_documents(url)
         await check_refusals(url)
         await check_held(url)
+        await check_moved_keys(url)
+
+
+@limited
+async def check_moved_keys(url: str) -> None:
+    """A record of another partition replaces a document with a higher version. A late one of the same does not."""
+    sink = configured(SearchSink, {"url": url})
+    assert isinstance(sink, SearchSink)
+    async with cluster() as servers, connect(servers) as client, ClientSession(url) as http:
+        await client.admin.create_topic("stock", partitions=2)
+        places = [(0, b"a"), (0, b"a"), (0, b"a"), (1, b"a"), (1, b"b"), (1, b"b"), (1, b"a")]
+        records = []
+        async with client.producer() as producer:
+            for number, (partition, key) in enumerate(places):
+                sent = await producer.send("stock", b"{}", key, partition=partition)
+                records.append(Record("stock", b'{"n":%d}' % number, key, partition=partition, offset=sent.offset))
+        sink.attach(client)
+        await sink.open()
+        for numbers, expected in (([0, 1, 2], 2), ([0], 2), ([3], 3), ([4, 5, 6], 6), ([3], 6)):
+            await sink.write(Batch(records[number] for number in numbers))
+            async with http.get("/stock/_source/a") as answer:
+                assert await answer.json() == {"n": expected}
+        with pytest.raises(Bad, match="cannot name a document"):
+            await sink.write(Batch([Record("stock", b"{}", b"k" * 513, offset=9)]))
+        await sink.close()
 
 
 @limited

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Record
+from ottla.connect import Batch, Record
 from ottla.connect.connectors.singer import SingerTap, SingerTarget
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryLedger, check_sink, read_source
@@ -118,3 +118,37 @@ def test_a_schema_has_the_types_of_all_rows() -> None:
         "id": {"type": ["integer", "string", "null"]},
         "a": {"type": ["array", "number", "null"]},
     }
+
+
+def lines_tap(tmp_path: Path, *lines: str) -> SingerTap:
+    (tmp_path / "lines").write_text("\n".join([*lines, ""]))
+    (tmp_path / "tap.py").write_text(f"print(open({str(tmp_path / 'lines')!r}).read(), end='')")
+    made = configured(SingerTap, {"command": f"{sys.executable} {tmp_path}/tap.py"})
+    assert isinstance(made, SingerTap)
+    return made
+
+
+@limited
+async def test_numbers_keep_their_digits_and_invalid_records_are_dead_letters(tmp_path: Path) -> None:
+    row = '{"id":1.50,"amount":1234567890123456.78,"large":123456789012345678901234567890}'
+    found = await read_source(
+        lines_tap(
+            tmp_path,
+            '{"type":"SCHEMA","stream":"s","key_properties":["id"]}',
+            '{"type":"RECORD","stream":"s","record":{"id":NaN}}',
+            '{"type":"RECORD","stream":"s","rec',
+            '{"type":"RECORD","stream":"s"}',
+            f'{{"type":"record","stream":"s","record":{row}}}',
+        )
+    )
+    assert [topic for topic, _, _ in found] == ["dead", "dead", "dead", "s"]
+    assert found[-1] == ("s", b"1.5", row.encode())
+    target = configured(SingerTarget, {"command": "unused"})
+    assert isinstance(target, SingerTarget)
+    assert row in list(target.describe(Batch([Record("s", row.encode())])))[-1]
+
+
+@limited
+async def test_batch_messages_stop_a_tap(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="BATCH"):
+        await read_source(lines_tap(tmp_path, '{"type":"BATCH","stream":"s"}', '{"type":"STATE","value":1}'))

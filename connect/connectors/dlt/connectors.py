@@ -2,17 +2,17 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from importlib.util import find_spec
 from typing import Any
 
 from ottla.client import ConfigError
 
 from ...connector import Sink, Source
-from ...model import Batch, CaughtUp
+from ...model import Batch, CaughtUp, Record
 from ...tasks.progress import SLOW_S
 from ..singer.reading import read_tap
-from ..singer.writing import messages, run_target
+from ..singer.writing import messages, note_tombstones, run_target
 
 
 def _program(name: str) -> list[str]:
@@ -56,7 +56,8 @@ class DltSource(Source):
 class DltSink(Sink):
     """Writes JSON objects to a destination of dlt, in a table for each topic. New fields become new columns.
 
-    With ``keys``, later rows replace older ones. Without them, a crash may write the last batch again.
+    With ``keys``, later rows replace older ones. Without them, a crash may write the last batch again. Records
+    without a value are left out, so deleted rows stay.
     """
 
     destination: str
@@ -81,6 +82,11 @@ class DltSink(Sink):
         """See Sink.write."""
         config = {"destination": self.destination, "dataset": self.dataset}
         await run_target(self._command, config, list(self.describe(batch)), self.timeout_s)
+        note_tombstones(self, batch)
+
+    def identity_fields(self, record: Record) -> Sequence[str]:
+        """See Sink.identity_fields."""
+        return self.keys
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""

@@ -1,22 +1,31 @@
 """The source for MQTT. A message is acknowledged once its record is stored."""
 
 import asyncio
+import logging
 import ssl
 import threading
+import zlib
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from paho.mqtt.client import Client, MQTTMessage
+from paho.mqtt.client import Client, MQTTMessage, topic_matches_sub
 from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
 
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import CaughtUp, Record
+from ...model import CaughtUp, Position, Record
 from ...secrets import Secret
 
+log = logging.getLogger("ottla.connect")
+
+News = MQTTMessage | Exception | None
+"""What the client's thread passes to the source. None says that the subscriptions are in place."""
+RETAINED = (("mqtt.retained", b"true"),)
+CLIENT_MAX = 23
+"""Every broker accepts a client id of this length."""
 PORTS = {"mqtt": 1883, "mqtts": 8883}
 REFUSED = {"Bad user name or password", "Not authorized", "Unsupported protocol version", "Client identifier not valid"}
 """Reasons of a broker that time does not mend."""
@@ -37,22 +46,27 @@ class MqttSource(Source):
     topic: str
     """The topic of all records."""
     client: str = "ottla"
-    """The name of this client. The broker keeps messages for it, and ends an older connection of that name."""
+    """The client id, for which the broker keeps messages. If it is not set, a new source adds its own name."""
 
     async def open(self) -> None:
         """See Connector.open."""
         address = urlsplit(self.url.reveal())
         if address.scheme not in PORTS or not address.hostname:
             raise ConfigError("url is not the address of an MQTT broker.", hint="It has the form mqtt://HOST:1883.")
+        for name in self.filters:
+            levels = name.split("/")
+            if not name or "#" in levels[:-1] or any(len(each) > 1 and {"#", "+"} & set(each) for each in levels):
+                raise ConfigError(f"{name!r:.100} is no filter.", hint="+ is a whole level, and # the whole last one.")
         self._loop = asyncio.get_running_loop()
-        self._waiting: asyncio.Queue[MQTTMessage | Exception | None] = asyncio.Queue()  # None: connected
+        self._waiting: asyncio.Queue[News] = asyncio.Queue()
         self._is_connected = self._is_closed = False
         self._room = threading.Condition()
         self._waiting_bytes = 0
         self._unconfirmed: deque[tuple[int, MQTTMessage]] = deque()
 
-    async def _connect(self, client: str) -> None:
-        """Connect. The broker keeps messages for a client with a name."""
+    async def _connect(self, client: str, subscribed: list[str] | None) -> None:
+        """Connect. The broker keeps messages for a client with a name. ``subscribed`` is None for a new session."""
+        self._subscribed, self._asked = subscribed, list[str]()
         address = urlsplit(self.url.reveal())
         self._mqtt = Client(
             CallbackAPIVersion.VERSION2,
@@ -66,7 +80,7 @@ class MqttSource(Source):
             self._mqtt.tls_set_context(ssl.create_default_context())
         if address.username:
             self._mqtt.username_pw_set(unquote(address.username), unquote(address.password or ""))
-        self._mqtt.on_connect = self._connected
+        self._mqtt.on_connect, self._mqtt.on_subscribe = self._connected, self._acknowledged
         self._mqtt.on_disconnect = lambda *about: self._came(ConnectionError(f"the MQTT broker has gone: {about[-2]}"))
         self._mqtt.on_message = lambda _client, _data, message: self._received(message)
         await asyncio.to_thread(self._mqtt.connect, address.hostname or "", address.port or PORTS[address.scheme])
@@ -82,14 +96,34 @@ class MqttSource(Source):
             self._mqtt.disconnect()
             await asyncio.to_thread(self._mqtt.loop_stop)
 
-    def _connected(self, client: Client, _data: Any, _flags: Any, reason: Any, _properties: Any) -> None:
-        """Subscribe, in the client's thread."""
+    def _connected(self, client: Client, _data: Any, flags: Any, reason: Any, _properties: Any) -> None:
+        """Change the subscriptions, in the client's thread. Subscribing again would repeat retained messages."""
         if reason.is_failure:
             kind = ConfigError if str(reason) in REFUSED else ConnectionError
             self._came(kind(f"the MQTT broker refuses the connection: {reason}."))
+            return
+        if self._subscribed is not None and not flags.session_present:
+            log.warning(
+                "%s has missed the messages since its stop: the broker has lost its session.", self.connector_name
+            )
+        present = (self._subscribed or []) if flags.session_present else []
+        if removed := [name for name in present if name not in self.filters]:
+            client.unsubscribe(removed)
+        self._asked = [name for name in self.filters if name not in present]
+        if self._asked:
+            client.subscribe([(name, 1) for name in self._asked])
         else:
-            client.subscribe([(name, 1) for name in self.filters])
             self._came(None)
+
+    def _acknowledged(self, _client: Client, _data: Any, _number: int, reasons: Any, _properties: Any) -> None:
+        """Check the broker's response to the subscriptions, in the client's thread."""
+        for name, reason in zip(self._asked, reasons, strict=False):
+            if reason.is_failure:
+                self._came(ConfigError(f"the MQTT broker refuses the filter {name}: {reason}."))
+                return
+            if reason.value == 0:
+                log.warning("%s gets %s with QoS 0, so messages may be lost.", self.connector_name, name)
+        self._came(None)
 
     def _received(self, message: MQTTMessage) -> None:
         """Wait for room, in the client's thread. A broker does not limit the messages of QoS 0 that it sends."""
@@ -98,42 +132,71 @@ class MqttSource(Source):
             self._waiting_bytes += len(message.payload) + MESSAGE_BYTES
         self._came(message)
 
-    def _came(self, news: MQTTMessage | Exception | None) -> None:
+    def _came(self, news: "News") -> None:
         """Pass something from the client's thread to the source."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, news)
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | CaughtUp]:
-        """See Source.read."""
-        await self._connect(self.client)
-        async for record in self._messages(position or 0):
-            yield record
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Position | CaughtUp]:
+        """See Source.read. A position has the client id, its filters, and the number of the last message."""
+        if not isinstance(position, dict | None):  # a released one, whose filters are not known
+            position = {"number": position, "client": self.client, "filters": []}
+        client = self.client
+        if "client" not in vars(self):
+            client = position["client"] if position else _own_client(self.connector_name)
+        await self._connect(client, position["filters"] if position and position["client"] == client else None)
+        async for item in self._messages(client, position["number"] if position else 0):
+            yield item
 
-    async def sample(self, unit: Any) -> AsyncIterator[Record | CaughtUp]:
+    async def sample(self, unit: Any) -> AsyncIterator[Record | Position | CaughtUp]:
         """See Source.sample. It reads as another client, so that the source's messages stay with the broker."""
-        await self._connect("")
-        async for record in self._messages(0):
-            yield record
+        await self._connect("", None)
+        async for item in self._messages("", 0):
+            yield item
 
-    async def _messages(self, number: int) -> AsyncIterator[Record | CaughtUp]:
+    async def _messages(self, client: str, number: int) -> AsyncIterator[Record | Position | CaughtUp]:
+        session = {"client": client, "filters": self._subscribed or []}
+        # The prefixes of shared subscriptions are not part of a message's topic.
+        filters = [name.split("/", 2)[-1] if name.startswith("$share/") else name for name in self.filters]
+        is_checked = not any(name.startswith("$") and not name.startswith("$SYS/") for name in filters)
         while True:
             if self._waiting.empty() and self._is_connected:
                 yield CaughtUp()
             news = await self._waiting.get()
-            if news is None:
-                self._is_connected = True
-                continue
             if isinstance(news, Exception):
                 raise news
+            if news is None:
+                self._is_connected, session = True, {"client": client, "filters": self.filters}
+                yield Position({"number": number, **session})
+                continue
             with self._room:
                 self._waiting_bytes -= len(news.payload) + MESSAGE_BYTES
                 self._room.notify()
             number += 1
             self._unconfirmed.append((number, news))
-            yield Record(self.topic, bytes(news.payload), news.topic, position=number)
+            position = {"number": number, **session}
+            if not is_checked or news.topic in filters or any(topic_matches_sub(it, news.topic) for it in filters):
+                yield Record(self.topic, bytes(news.payload), news.topic, RETAINED * news.retain, position=position)
+                continue
+            self.skipped_records += 1
+            if self.skipped_records.bit_count() == 1:  # the first, the second, the fourth and so on
+                log.warning(
+                    "%s has skipped %d messages of filters that it no longer has, such as of %s.",
+                    self.connector_name,
+                    self.skipped_records,
+                    news.topic,
+                )
+            yield Position(position)
 
     async def confirm(self, unit: Any, position: Any) -> None:
         """See Source.confirm."""
-        while self._unconfirmed and self._unconfirmed[0][0] <= position:
+        while self._unconfirmed and self._unconfirmed[0][0] <= position["number"]:
             _, message = self._unconfirmed.popleft()
             self._mqtt.ack(message.mid, message.qos)
+
+
+def _own_client(connector: str) -> str:
+    """Return the client id of a new source."""
+    name = f"ottla-{connector}" if connector else "ottla"
+    is_short = len(name) <= CLIENT_MAX and name.isascii()
+    return name if is_short else f"ottla-{zlib.crc32(connector.encode()):08x}"

@@ -1,5 +1,6 @@
 """The source for streams of Redis."""
 
+import logging
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -8,6 +9,9 @@ from ...model import Bad, CaughtUp, Record
 from ...secrets import Secret
 from .server import connected
 
+log = logging.getLogger("ottla.connect")
+
+TRIMMED = "%s has missed %s entries of %s after %s: they were removed before it read them."
 ENTRIES_AT_ONCE, WAIT_MS = 1_000, 1_000
 RESPONSE_S = 5.0
 
@@ -24,7 +28,7 @@ class RedisSource(Source):
     key: str = ""
     """The field that becomes the key of a record."""
     value: str = ""
-    """The field that becomes the value. By default the value has all fields."""
+    """The field that becomes the value. An entry without it is a dead letter. By default the value has all fields."""
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -41,28 +45,66 @@ class RedisSource(Source):
         return self.streams
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
-        """See Source.read."""
-        position = position or "0-0"
+        """See Source.read. A position has the last id, and how many entries the stream had got up to it, if known."""
+        last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
         while True:
-            found: Any = await self._redis.xread({unit: position}, ENTRIES_AT_ONCE, WAIT_MS)
+            async with self._redis.pipeline(transaction=True) as pipeline:
+                pipeline.xinfo_stream(unit)
+                pipeline.xread({unit: last or "0-0"}, ENTRIES_AT_ONCE)
+                info, found = await pipeline.execute(raise_on_error=False)
+            if isinstance(found, Exception):
+                raise found
+            if last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last):
+                log.warning("%s reads %s from its start: it was created again.", self.connector_name, unit)
+                last = count = None
+                continue
             if not found:
+                if await self._redis.xread({unit: last or "0-0"}, 1, WAIT_MS):
+                    continue
                 yield CaughtUp(RESPONSE_S)
                 return
             entries = found[0][1]
-            position = entries[-1][0].decode()
-            yield [self._record(unit, number.decode(), fields) for number, fields in entries]
+            count = self._counted(unit, info if isinstance(info, dict) else {}, last, count, entries)
+            last = entries[-1][0].decode()
+            made = [self._record(unit, fields) for _, fields in entries]
+            (made[-1].record if isinstance(made[-1], Bad) else made[-1]).position = {"id": last, "count": count}
+            yield made
             if len(entries) < ENTRIES_AT_ONCE:
                 yield CaughtUp(RESPONSE_S)
 
-    def _record(self, stream: str, number: str, fields: dict[bytes, bytes]) -> Record | Bad:
-        """Return an entry as a record. The first half of its number is a time, unless a program has chosen it."""
+    def _counted(
+        self, stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
+    ) -> int | None:
+        """Return the count after these entries, and report those that were trimmed before they were read."""
+        added: int | None = info.get("entries-added")  # from Redis 7 on
+        if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone
+            removed = None if added is None else added - info["length"]
+            if last and removed is not None and count is not None:
+                if removed > count:
+                    self.skipped_records += removed - count
+                    log.warning(TRIMMED, self.connector_name, removed - count, stream, last)
+            elif last:
+                log.warning(TRIMMED, self.connector_name, "perhaps some", stream, last)
+            count = removed
+        if info.get("last-generated-id") == entries[-1][0]:
+            return added
+        return None if count is None else count + len(entries)
+
+    def _record(self, stream: str, fields: dict[bytes, bytes]) -> Record | Bad:
+        """Return an entry as a record."""
         topic = self.topic.replace("{stream}", stream)
         key = fields.get(self.key.encode()) if self.key else None
+        if self.value and self.value.encode() in fields:
+            return Record(topic, fields[self.value.encode()], key)
         if self.value:
-            return Record(topic, fields.get(self.value.encode()), key, position=number)
+            return Bad(Record(topic, repr(fields), key), f"the entry has no field {self.value}")
         try:
             value = {name.decode(): text.decode() for name, text in fields.items()}
         except UnicodeDecodeError:
-            whole = Record(topic, repr(fields), key, position=number)
+            whole = Record(topic, repr(fields), key)
             return Bad(whole, "a field is no text. Set value to the name of the field that you need.")
-        return Record(topic, value, key, position=number)
+        return Record(topic, value, key)
+
+
+def _id(text: bytes | str) -> tuple[int, ...]:
+    return tuple(map(int, (text.decode() if isinstance(text, bytes) else text).split("-")))

@@ -1,19 +1,30 @@
 """The sink for OpenSearch and Elasticsearch, exactly once."""
 
-from collections.abc import Iterable, Iterator
+import logging
+import re
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 from aiohttp import ClientSession, ClientTimeout
+
+from ottla.client import Client
 
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
 from ..http.session import check_url, failed, session
 
-DONE = 409
-"""The status of a document that the index has in this version, or in a later one."""
-BUSY = 429
+log = logging.getLogger("ottla.connect")
+
+Versioned = tuple[Record, int]
+CONFLICT, BUSY = 409, 429
+OF_SERVER = (401, 403, 404, 405)
+VERSION = re.compile(r"current version \[(\d+)\]")
+ID_BYTES = 512
+NEAR = 2_000
+"""Records are looked up together if their offsets differ by less."""
+MOVED = "%s replaces %d documents despite a version conflict, since their versions are not offsets of their partitions."
 OF_INDEX = ("cluster_block_exception", "index_closed_exception", "index_not_found_exception", "security_exception")
 """The types of errors that say nothing about a document."""
 OF_TARGET = ("op_type of create", "no write index is defined")
@@ -35,6 +46,11 @@ class SearchSink(Sink):
     """The header ``Authorization``, such as ``Basic ${env:SEARCH_LOGIN}`` or ``ApiKey ${env:SEARCH_KEY}``."""
 
     identifies_by_offset = True
+    _client: Client | None = None
+
+    def attach(self, client: Client) -> None:
+        """See Connector.attach."""
+        self._client = client
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -51,25 +67,66 @@ class SearchSink(Sink):
         records = list(batch)
         if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
             records = list({(each.topic, _identity(each), each.place[:3]): each for each in batch}.values())
-        lines = [line for record in records for line in self._lines(record)]
+        conflicts = await self._bulk([(record, (record.offset or 0) + 1) for record in records])
+        if conflicts:  # only the last record of a document matters
+            last = {(each.topic, _identity(each)): each for each in records}
+            conflicts = [each for each in conflicts if last[each[0].topic, _identity(each[0])] is each[0]]
+        newer = await self._newer(conflicts, batch.read or batch)
+        if newer:
+            log.warning(MOVED, self.connector_name, len(newer))
+            if await self._bulk(newer):
+                raise ConnectionError("another program writes the same documents")
+
+    async def _bulk(self, records: Sequence[Versioned]) -> list[Versioned]:
+        """Write records with versions. Returns those whose documents have higher ones, with these."""
+        lines = [line for record, version in records for line in self._lines(record, version)]
         url, kind = f"{self.url.rstrip('/')}/_bulk", {"Content-Type": "application/x-ndjson"}
-        body = b"\n".join([*lines, b""])
-        async with self._session.post(url, data=body, headers=kind, timeout=ClientTimeout(60)) as answer:
+        body, timeout = b"\n".join([*lines, b""]), ClientTimeout(60)
+        async with self._session.post(url, data=body, headers=kind, timeout=timeout, allow_redirects=False) as answer:
             if answer.status != 200:
                 error = await failed(answer)
-                raise DestinationError(str(error)) if answer.status in (401, 403, 404) else error
+                raise DestinationError(str(error)) if answer.status in OF_SERVER or answer.status < 400 else error
             done = msgspec.json.decode(await answer.read())
-        if done["errors"]:
-            for record, item in zip(records, done["items"], strict=True):
-                _check(record, *item.values())
+        conflicts = []
+        for (record, _), item in zip(records, done["items"], strict=True) if done["errors"] else ():
+            (result,) = item.values()
+            if result["status"] != CONFLICT:
+                _check(record, result)
+            elif found := VERSION.search(str(result.get("error"))):
+                conflicts.append((record, int(found[1])))
+            else:
+                raise Bad(record, f"the index reports a conflict: {result.get('error')}")
+        return conflicts
 
-    def _lines(self, record: Record) -> Iterator[bytes]:
+    async def _newer(self, conflicts: Sequence[Versioned], read: Batch) -> list[Versioned]:
+        """Return the conflicts that no later record of the same key and partition explains, with the next version.
+
+        Their documents come from another partition, as after partitions were added, so the offsets say nothing.
+        """
+        if self._client is None or not conflicts:
+            return []
+        keys = {(each.topic, each.partition or 0, each.offset or 0): each.key for each in read}
+        wanted = sorted({(*record.place[:2], version - 1) for record, version in conflicts} - keys.keys())
+        while wanted:
+            topic, partition, first = wanted[0]
+            near = {each for each in wanted if each[:2] == (topic, partition) and each[2] < first + NEAR}
+            wanted = wanted[len(near) :]
+            keys |= await _keys_between(self._client, topic, partition, first, max(near)[2])
+        return [
+            (record, version + 1)
+            for record, version in conflicts
+            if keys[record.place[:3]] is None or keys.get((*record.place[:2], version - 1)) != keys[record.place[:3]]
+        ]
+
+    def _lines(self, record: Record, version: int) -> Iterator[bytes]:
         """Yield the lines of a bulk request for a record."""
+        if not 0 < len(_identity(record).encode()) <= ID_BYTES:  # the server would refuse the whole request
+            raise Bad(record, f"the key is empty or has more than {ID_BYTES} bytes, so it cannot name a document")
         about = {
             "_index": self.index.replace("{topic}", record.topic).lower(),
             "_id": _identity(record),
-            "version": (record.offset or 0) + 1,
-            "version_type": "external",
+            "version": version,
+            "version_type": "external_gte",
         }
         if record.value is None:
             yield msgspec.json.encode({"delete": about})
@@ -83,7 +140,25 @@ class SearchSink(Sink):
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
         for record in batch:
-            yield " ".join(line.decode("utf-8", "backslashreplace") for line in self._lines(record))
+            yield " ".join(
+                line.decode("utf-8", "backslashreplace") for line in self._lines(record, (record.offset or 0) + 1)
+            )
+
+
+async def _keys_between(
+    client: Client, topic: str, partition: int, first: int, last: int
+) -> dict[tuple[str, int, int], bytes | None]:
+    """Return the keys of the records that a partition has between two offsets."""
+    found: dict[tuple[str, int, int], bytes | None] = {}
+    async with client.consumer(topic, partitions=[partition]) as consumer:
+        if first >= (await consumer.end_offsets())[partition]:
+            return found
+    async with client.consumer(topic, partitions=[partition], start=first) as consumer:
+        async for record in consumer.read_to_end():
+            if record.offset > last:
+                break
+            found[topic, partition, record.offset] = record.key
+    return found
 
 
 def _identity(record: Record) -> str:
@@ -95,7 +170,7 @@ def _identity(record: Record) -> str:
 def _check(record: Record, result: dict[str, Any]) -> None:
     """Raise Bad if the index refuses this document, DestinationError if all, and ConnectionError if it is busy."""
     status = result["status"]
-    if status < 300 or status == DONE or (record.value is None and status == 404):
+    if status < 300 or (record.value is None and status == 404):
         return
     error = result.get("error") or {}
     reason = error.get("caused_by", {}).get("reason") or error.get("reason")

@@ -9,8 +9,11 @@ import tempfile
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from ottla.client import ConfigError
 
@@ -18,6 +21,15 @@ log = logging.getLogger("ottla.connect")
 
 LINE_BYTES_MAX = 16 << 20
 LAST_LINES = 5
+
+
+def _number(text: str) -> float | Decimal:
+    """Return a number as a float if that is written with the same digits."""
+    return number if repr(number := float(text)) == text else Decimal(text)
+
+
+OBJECTS = msgspec.json.Decoder(dict[str, Any], float_hook=_number)
+"""Reads JSON objects whose numbers keep their digits."""
 
 
 class Running:

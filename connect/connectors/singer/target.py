@@ -1,12 +1,12 @@
 """The sink for targets of Singer."""
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from ...connector import Sink
-from ...model import Batch
+from ...model import Batch, Record
 from .program import settings_of
-from .writing import messages, run_target
+from .writing import messages, note_tombstones, run_target
 
 
 class SingerTarget(Sink):
@@ -36,6 +36,11 @@ class SingerTarget(Sink):
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
         await run_target(shlex.split(self.command), self._config, list(self.describe(batch)), self.timeout_s)
+        note_tombstones(self, batch)
+
+    def identity_fields(self, record: Record) -> Sequence[str]:
+        """See Sink.identity_fields."""
+        return self.keys
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""

@@ -1,16 +1,23 @@
 """Writes records as a target reads them."""
 
 import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 
+from ...connector import Sink
 from ...model import Bad, Record
-from .program import running
+from .program import OBJECTS, running
 
-TYPES = {bool: "boolean", int: "integer", float: "number", str: "string", list: "array", dict: "object"}
+log = logging.getLogger("ottla.connect")
+
+TYPES: dict[type, str] = {bool: "boolean", int: "integer", float: "number", Decimal: "number"}
+TYPES |= {str: "string", list: "array", dict: "object"}
+_JSON = msgspec.json.Encoder(decimal_format="number")
 
 
 async def run_target(
@@ -27,12 +34,19 @@ async def run_target(
                 raise TimeoutError(f"the target has not written a batch within {timeout_s} s") from None
 
 
+def note_tombstones(sink: Sink, records: Sequence[Record]) -> None:
+    """Count and log the records without a value, which ``messages`` has left out."""
+    if count := sum(record.value is None for record in records):
+        sink.skipped_records += count
+        log.warning("%s cannot delete rows, and skips %d records without a value.", sink.connector_name, count)
+
+
 def messages(records: Sequence[Record], keys: Sequence[str]) -> Iterator[str]:
     """Yield a schema for each topic, and its records. Those without a value are left out. Raises Bad."""
     rows: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     for record in records:
         if record.value is not None:
-            rows[record.topic].append(_row(record))
+            rows[record.topic].append(_row(record, keys))
     for topic, some in rows.items():
         schema = {"type": "object", "properties": dict(_properties(some))}
         yield _line({"type": "SCHEMA", "stream": topic, "schema": schema, "key_properties": keys})
@@ -41,14 +55,17 @@ def messages(records: Sequence[Record], keys: Sequence[str]) -> Iterator[str]:
 
 
 def _line(message: dict[str, Any]) -> str:
-    return msgspec.json.encode(message).decode()
+    return _JSON.encode(message).decode()
 
 
-def _row(record: Record) -> dict[str, Any]:
+def _row(record: Record, keys: Sequence[str]) -> dict[str, Any]:
     try:
-        return msgspec.json.decode(record.value, type=dict[str, Any])
-    except msgspec.MsgspecError as error:
+        row = OBJECTS.decode(record.value)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Bad(record, f"the value is no JSON object: {error}") from None
+    if missing := [name for name in keys if name not in row]:
+        raise Bad(record, f"the value does not have {', '.join(missing)}")
+    return row
 
 
 def _properties(rows: list[dict[str, Any]]) -> Iterator[tuple[str, dict[str, Any]]]:
