@@ -227,6 +227,23 @@ async def test_the_position_of_many_tables_is_stored_in_parts(url, database):
 
 
 @limited
+async def test_a_row_that_sinks_cannot_have_is_whole_although_values_are_omitted(url, database):
+    await database.execute("CREATE TABLE things (id int PRIMARY KEY, n int, body text) PARTITION BY RANGE (id)")
+    async with Reading(url, unchanged_columns="omit") as source:
+        await source.has([])
+    await database.execute(f"CREATE TABLE part (LIKE things INCLUDING ALL); INSERT INTO part VALUES (1, 0, {LARGE})")
+    await database.execute("ALTER TABLE things ATTACH PARTITION part DEFAULT; UPDATE things SET n = 1")
+    async with source:
+        await source.until(lambda: source.task.is_idle)
+    assert all("body" in record.json for record in source.ledger.records)
+    await database.execute("UPDATE things SET n = 2")
+    source.ledger.stored[unit_key("", "")] = position_value({**await source.position(), "obsolete": True})
+    async with source:
+        await source.until(lambda: source.task.is_idle and source.ledger.records[-1].json["n"] == 2)
+    assert "body" in source.ledger.records[-1].json
+
+
+@limited
 async def test_values_for_a_schema_have_their_unchanged_columns(url, database):
     await database.execute(f"{THINGS}; ALTER TABLE things ADD body text; UPDATE things SET body = {LARGE}")
     body = await value(database, "SELECT body FROM things")

@@ -33,7 +33,8 @@ log = logging.getLogger("ottla.connect")
 
 TOGETHER_MIN = 16
 """Fewer successive rows are sent as single records."""
-OBSOLETE_MAX = 100_000
+OBSOLETE_MAX, ANY_ROW = 100_000, ("", "")
+"""If more keys may be obsolete, or after a restart, any row counts as such."""
 INSERT, UPDATE = b"IU"
 
 
@@ -155,7 +156,11 @@ class Changes:
         self._fast: dict[bytes, Binding] = {}
         self._run: list[PlainRow] = []  # successive rows of one relation
         self._run_of: Binding | None = None
-        self._obsolete: set[tuple[str, str]] = set()  # tables and keys whose last record lacks columns
+        self.migrating: set[str] = set()  # the tables that a pending migration will copy, so sinks may lack rows
+        # The tables and keys whose last records may be obsolete, each with the position by which its row is gone.
+        self._obsolete: dict[tuple[str, str], int | None] = {}
+        if start.has_obsolete:
+            self._obsolete[ANY_ROW] = None
 
     @property
     def is_skipping(self) -> bool:
@@ -170,7 +175,7 @@ class Changes:
     @property
     def checkpoint(self) -> Checkpoint:
         """The position after all that was made."""
-        return Checkpoint(self.committed, self._count, self.states)
+        return Checkpoint(self.committed, self._count, self.states, bool(self._obsolete))
 
     def receive(self, messages: deque[bytes], starts: Sequence[bytes], pause_at: int | None) -> Relation | None:
         """Take messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``.
@@ -363,13 +368,17 @@ class Changes:
         self._note(writer.name, [key.encode() for key in keys])
         missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)
         # A sink can keep a column only if it has the row: not under a new key, and not before the copy has brought it.
-        has_row = keys[0] == keys[-1] and not self.states[writer.name].copies
-        if missing and has_row and not self._output.reads_unchanged and (writer.name, keys[-1]) not in self._obsolete:
+        state, row = self.states[writer.name], (writer.name, keys[-1])
+        is_copied = (
+            not (state.copies or writer.name in self.migrating) and state.partitions.get(message.relation) != Storage()
+        )
+        has_row = is_copied and keys[0] == keys[-1] and row not in self._obsolete and ANY_ROW not in self._obsolete
+        if missing and has_row and not self._output.reads_unchanged:
             missing = tuple(name for name in missing if name not in binding.places)
         if missing:
             self.made.append(Incomplete(writer, change, missing, before))
-            if keys[0] != keys[-1] and len(self._obsolete) < OBSOLETE_MAX:
-                self._obsolete.add((writer.name, keys[-1]))
+            if not has_row and not self._output.reads_unchanged:
+                self._obsolete[row if len(self._obsolete) < OBSOLETE_MAX else ANY_ROW] = None
         else:
             self.made += writer.records(change)
 
@@ -379,7 +388,13 @@ class Changes:
         change = entry.change._replace(new=entry.change.new | (found or {}))
         entry.records = entry.writer.records(change, is_obsolete=found is None)
         if found is not None:
-            self._obsolete.discard((entry.writer.name, entry.writer.rows.key(entry.change.new)))
+            self._obsolete.pop((entry.writer.name, entry.writer.rows.key(entry.change.new)), None)
+
+    def expire_obsolete(self, end: int) -> None:
+        """Forget the obsolete rows whose removal was received. ``end`` is the end of the server's log now."""
+        if not any(isinstance(each, Incomplete) for each in self.made):
+            ends = {key: until or end for key, until in self._obsolete.items()}
+            self._obsolete = {key: until for key, until in ends.items() if until > self.committed}
 
     def _end_run(self) -> None:
         """Make records of the rows that wait."""

@@ -102,6 +102,7 @@ class Checkpoint(NamedTuple):
     lsn: int
     changes: int
     tables: Mapping[str, TableState]
+    has_obsolete: bool = False  # whether sinks may lack rows of the next changes, which must therefore be whole
 
 
 class PositionCodec:
@@ -127,6 +128,7 @@ class PositionCodec:
             ]
             self._groups = groups
         counted = {"changes": checkpoint.changes} if checkpoint.changes else {}
+        counted |= {"obsolete": True} if checkpoint.has_obsolete else {}
         position = {"lsn": as_lsn(checkpoint.lsn), **counted, **self._origin}
         if len(self._parts) == 1:
             return position | self._parts[0]
@@ -173,7 +175,7 @@ def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, Table]) -> C
         if state.oid and copied.get(name) is not True:
             after = tuple(copied[name][: len(state.key)]) if name in copied else None
             states[name] = replace(state, copies=state.copies or (WHOLE,), after=after)
-    return Checkpoint(position_of(position["lsn"]), position.get("changes", 0), states)
+    return Checkpoint(position_of(position["lsn"]), position.get("changes", 0), states, "obsolete" in position)
 
 
 def state_of(table: Table, old: TableState | None = None) -> TableState:

@@ -297,6 +297,7 @@ class Stream:
         status = await read_status(self._session)
         changes.transactions = [each for each in changes.transactions if not status.snapshot.sees(each)]
         self._end = status.lsn
+        changes.expire_obsolete(status.lsn)
         known = {} if self._survey is None else self._survey.topic_ids
         names = {self._context.output.topic_of(it.entry.schema, it.entry.name) for it in changes.tables.values()}
         is_new = status.snapshot != self._snapshot or changes.has_diverged
@@ -306,9 +307,10 @@ class Stream:
             took_s = time.monotonic() - began_s
             survey = await self._published(survey)
             self._learn(survey)
-            if self._settled == (survey, changes.states) or not self._context.reconciled(
-                survey, changes.states, status.time_us
-            ):
+            is_settled = self._settled == (survey, changes.states)
+            verdicts = {} if is_settled else self._context.reconciled(survey, changes.states, status.time_us)
+            changes.migrating = {name for name, verdict in verdicts.items() if verdict.state.copies}
+            if not verdicts:
                 self._settled = survey, changes.states
                 self._migration = None
             elif self._migration is None or self._migration.survey != survey:
@@ -366,6 +368,7 @@ class Stream:
         if changes.has_diverged:  # the log is ahead of that catalog
             self._check_s = 0.0
             return
+        changes.migrating = set()
         for name, (state, reason) in self._context.reconciled(
             migration.survey, changes.states, migration.time_us
         ).items():

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from ottla.connect import Bad
 from ottla.connect.connectors.debezium import PLACEHOLDER
 from ottla.connect.model import Batch, Record
 from ottla.connect.settings import configured
@@ -311,7 +312,6 @@ async def test_a_copy_through_debezium_lacks_only_what_debezium_drops(captured):
     lost = {
         "typed": {*DIFFERENT_VALUES, *DIFFERENT_BY_DECIMALS[settings.decimals]}
         | ({"c_interval"} if settings.intervals == "numeric" else set()),
-        "rekeyed": {"t"},
         "toasted_number": set() if settings.decimals == "string" else {"large"},
         "defaults": {"n"},
     }
@@ -320,6 +320,10 @@ async def test_a_copy_through_debezium_lacks_only_what_debezium_drops(captured):
     skipped = DECIMAL if settings.decimals == "double" else set()
     for table in (each for each in COPIED if each != "emptied"):
         records = [readable(record, settings) for record in of(captured.theirs, table)]
+        if table == "rekeyed":  # Debezium has no large value for a new key
+            with pytest.raises(Bad, match="it lacks t"):
+                await copy(captured, records, "theirs", table, decimals=settings.decimals)
+            continue
         found = await copy(captured, records, "theirs", table, skipped=skipped, decimals=settings.decimals)
         assert found == lost.get(table, set()) - skipped, table
 
