@@ -348,6 +348,7 @@ class Node:
             PeerSession(session, self._peer_tls),
             timing_syncs(self._workers.run_for_raft, self.clock, self.metrics.quorum_syncs),
             self._workers.run_for_logs,
+            self._workers.run_for_schemas,
             self.budgets,
             self._set_log_level,
             self.certificates,

@@ -6,12 +6,13 @@ process does, even if another thread checked it.
 
 import subprocess
 import sys
+import time
 from typing import Any
 
 import msgspec
 
 from .jobs import Compare, FindTwin, Job, Store, do
-from .model import SchemaInvalid
+from .model import DEADLINE, SchemaInvalid
 
 LARGE = 32 << 10
 """Characters. To start a process takes as long as to check an Avro schema of this size."""
@@ -29,7 +30,25 @@ class _Answer(msgspec.Struct):
 
 def do_here_or_aside(job: Job, answer: Any) -> Any:
     """Do a job, and wait for it. ``answer`` is the type of what it returns. Raises SchemaInvalid."""
-    return do(job) if _size(job) < LARGE else _do_aside(job, answer)
+    return _do_here(job) if _size(job) < LARGE else _do_aside(job, answer)
+
+
+def _do_here(job: Job) -> Any:
+    deadline_s = time.monotonic() + TIMEOUT_S
+
+    def check() -> None:
+        if time.monotonic() > deadline_s:
+            raise _timed_out()
+
+    token = DEADLINE.set(check)
+    try:
+        return do(job)
+    finally:
+        DEADLINE.reset(token)
+
+
+def _timed_out() -> SchemaInvalid:
+    return SchemaInvalid(f"it could not be checked within {TIMEOUT_S:.0f} seconds")
 
 
 def _size(job: Job) -> int:
@@ -45,7 +64,7 @@ def _do_aside(job: Job, answer: Any) -> Any:
     try:
         ran = subprocess.run(command, input=msgspec.json.encode(job), capture_output=True, timeout=TIMEOUT_S)
     except subprocess.TimeoutExpired as error:
-        raise SchemaInvalid(f"it could not be checked within {TIMEOUT_S:.0f} seconds") from error
+        raise _timed_out() from error
     if ran.returncode != 0:
         last = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise SchemaInvalid(f"its check ended with {ran.returncode}: {last[:200]}")

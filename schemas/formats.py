@@ -12,10 +12,10 @@ _MODULES = {"AVRO": "avro", "JSON": "json_schema", "PROTOBUF": "protobuf"}
 class Format(Protocol):
     """The functions that the module ``schema`` of each kind has. All of them raise SchemaInvalid."""
 
-    def stored(self, text: Text, *, normalize: bool = False, strict: bool = True) -> Stored:
+    def stored(self, text: Text, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> Stored:
         """Return the stored form of a schema. With ``normalize``, it does not depend on the order of its parts.
 
-        Without ``strict``, this accepts some old schemas that today's rules refuse.
+        Without ``strict``, this accepts some old schemas that today's rules refuse. ``level_2``: see jobs.Store.
         """
 
     def breaks(self, reader: Text, writer: Text, direction: Direction) -> list[Break]:

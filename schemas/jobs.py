@@ -7,7 +7,7 @@ import msgspec
 
 from .formats import format_of
 from .levels import Verdict, compare
-from .model import Break, Direction, SchemaInvalid, Stored, Text
+from .model import Break, Direction, SchemaInvalid, Stored, Text, check_deadline
 
 
 class Known(NamedTuple):
@@ -18,11 +18,15 @@ class Known(NamedTuple):
 
 
 class Store(msgspec.Struct, tag=True, frozen=True):
-    """Return the stored form of a schema. See formats.Format."""
+    """Return the stored form of a schema. See formats.Format.
+
+    With ``level_2``, return the form that a cluster of level 2 stores, and refuse what its nodes cannot read.
+    """
 
     schema: Known
     normalize: bool = False
     strict: bool = True
+    level_2: bool = False
 
 
 class Compare(msgspec.Struct, tag=True, frozen=True):
@@ -58,7 +62,8 @@ Done = Stored | list[Verdict] | str | int | None
 
 def store(job: Store) -> Stored:
     """See Store. Raises SchemaInvalid."""
-    found = format_of(job.schema.kind).stored(job.schema.text, normalize=job.normalize, strict=job.strict)
+    form = format_of(job.schema.kind)
+    found = form.stored(job.schema.text, normalize=job.normalize, strict=job.strict, level_2=job.level_2)
     try:
         found.schema.encode()
     except UnicodeEncodeError as error:
@@ -72,6 +77,7 @@ def find_breaks(job: Compare) -> list[Verdict]:
 
 
 def _breaks(reader: Known, writer: Known, direction: Direction) -> list[Break]:
+    check_deadline()
     if reader.kind != writer.kind:
         return [Break("The schema", direction.changed(reader.kind, writer.kind), "Use another subject for it.")]
     return format_of(reader.kind).breaks(reader.text, writer.text, direction)
@@ -85,9 +91,13 @@ def show(job: Show) -> str:
 def find_twin(job: FindTwin) -> int | None:
     """See FindTwin."""
     kind, text = job.schema
+    sought = {text.schema}
+    if job.normalize and kind == "AVRO":  # it may have the normal form of level 2
+        sought.add(format_of(kind).stored(text, normalize=True, strict=False).schema)
     for number, known in reversed(job.versions):
-        if known.kind == kind and text.schema in _other_texts(known, text, job.normalize):
+        if known.kind == kind and not sought.isdisjoint(_other_texts(known, text, job.normalize)):
             return number
+        check_deadline()
     return None
 
 

@@ -1,10 +1,22 @@
 """The values that all kinds of schemas have in common."""
 
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import NamedTuple
 
 
 class SchemaInvalid(ValueError):
     """A text is no schema. The message names the place and the cause."""
+
+
+DEADLINE: ContextVar[Callable[[], None] | None] = ContextVar("deadline", default=None)
+"""A callback that raises SchemaInvalid once the current job has exceeded its time limit."""
+
+
+def check_deadline() -> None:
+    """Raise SchemaInvalid if the job is out of time. Every step whose count can outgrow the schema calls this."""
+    if (check := DEADLINE.get()) is not None:
+        check()
 
 
 class Other(NamedTuple):

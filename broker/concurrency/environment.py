@@ -23,6 +23,7 @@ class Doors:
     session: PeerSession
     run_for_raft: RunBlocking  # one call at a time: only for the Raft log
     run_for_logs: RunBlocking
+    run_for_schemas: RunBlocking
     budgets: Budgets
     set_log_level: Callable[[str], None] = lambda level: None  # sets it for the whole process
     certificates: Certificates | None = None  # None: this node cannot use TLS

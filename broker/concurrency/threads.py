@@ -8,14 +8,16 @@ from typing import TypeVar
 T = TypeVar("T")
 
 LOG_WORKERS = 2
+SCHEMA_WORKERS = 2
 
 
 class Workers:
-    """One thread for the Raft log, which takes one call at a time, and a few threads for the partition logs."""
+    """One thread for the Raft log, which takes one call at a time, and pools for partition logs and schemas."""
 
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
+        self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
         """Run ``call`` in the Raft log's thread."""
@@ -25,7 +27,12 @@ class Workers:
         """Run ``call`` in one of the threads for partition logs."""
         return asyncio.get_running_loop().run_in_executor(self._logs, call)
 
+    def run_for_schemas(self, call: Callable[[], T]) -> Awaitable[T]:
+        """Run ``call`` in one of the registry's threads, where it delays no disk work."""
+        return asyncio.get_running_loop().run_in_executor(self._schemas, call)
+
     def stop(self) -> None:
         """Wait for the running calls, then end all threads. Blocks."""
+        self._schemas.shutdown(wait=True, cancel_futures=True)
         self._logs.shutdown(wait=True)
         self._raft.shutdown(wait=True)

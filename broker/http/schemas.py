@@ -7,6 +7,7 @@ import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
+from ottla.client.errors import ConnectFailed
 from ottla.client.version import VERSION
 from ottla.protocol.records import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
@@ -54,7 +55,14 @@ class SchemasDoor:
         if known is not None:
             return _response(known.status, known.body)
         client = await self._client()
-        response, _ = await client.cluster.ask_any(asked, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
+        try:
+            response, _ = await client.cluster.ask_any(asked, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
+        except ConnectFailed as error:
+            causes = "; ".join(problem for _, problem in error.attempts)
+            message = f"the registry did not answer within {TIMEOUT_S:.0f} seconds: {causes}"
+            unavailable = _response(503, msgspec.json.encode({"error_code": 50002, "message": message}))
+            unavailable.headers["Retry-After"] = "1"
+            return unavailable
         if isinstance(response, SchemasResponse):
             return _response(response.status, response.body)
         assert isinstance(response, ErrorResponse)

@@ -150,7 +150,7 @@ class Parts(QuorumParts):
             self.topics,
             self.transactions.confirm,
             self.sdk_doors.ask,
-            doors.run_for_logs,
+            doors.run_for_schemas,
             self.founder_count,
         )
         self.api.schemas = self.schemas.answer

@@ -97,7 +97,7 @@ def register(
     replaced = [
         Record("SCHEMA", subject, old.version)
         for old in before
-        if old.deleted and old.identity == version.identity and not table.referring_to(subject, old.version)
+        if old.deleted and old.identity == version.identity and not table.is_referenced(subject, old.version)
     ]
     return Answer(shown(version), [Record("SCHEMA", subject, version.version, version), *replaced])
 

@@ -14,7 +14,7 @@ from . import changes, decisions
 from .changes import Checked, Wanted
 from .kept import AnyVersion, KeptVersion
 from .reading import Answer, shown, version_at
-from .records import Reference, digest
+from .records import Reference, digest, identity
 from .refusals import Refusal
 from .requests import TEXT_MAX, Asked, Given, given_in, version_number
 from .rules import metadata_in, rules_in
@@ -28,7 +28,8 @@ WHOLE_MAX = 4 * TEXT_MAX
 class Preparation:
     """Does what a decision needs in threads. The decision is valid as long as the table has not changed."""
 
-    def __init__(self, run_blocking: RunBlocking) -> None:
+    def __init__(self, run_blocking: RunBlocking, level: Callable[[], int] = lambda: 3) -> None:
+        self._level = level
         self._run_blocking = run_blocking
 
     async def prepare(self, table: SchemaTable, asked: Asked) -> Decide:
@@ -64,16 +65,17 @@ class Preparation:
     # --- requests with a schema --------------------------------------------------------------------------------------
 
     async def _look_up(self, table: SchemaTable, subject: str, asked: Asked) -> Decide:
-        schema, others = await self._checked(table, subject, asked, given_in(asked))
         deleted = asked.flag("deleted")
+        schema, others = await self._valid_or_known(table, subject, asked, given_in(asked), deleted=deleted)
         found = await self._find(table, subject, schema, others, asked, deleted=deleted)
         return lambda table: changes.look_up(table, subject, found, deleted=deleted)
 
     async def _register(self, table: SchemaTable, subject: str, asked: Asked, given: Given) -> Decide:
         wanted = Wanted(given.id if given.id != -1 else None, given.version if given.version != -1 else None)
-        schema, others = await self._checked(table, subject, asked, given, strict=wanted.id is None)
         if wanted.id is not None:
+            schema, _ = await self._checked(table, subject, asked, given, strict=False)
             return lambda table: changes.register(table, subject, schema, wanted, [], validate_only=asked.validate_only)
+        schema, others = await self._valid_or_known(table, subject, asked, given, deleted=False)
         known = await self._find(table, subject, schema, others, asked, deleted=False)
         if known is not None:
             return lambda table: Answer(shown(known))
@@ -98,19 +100,38 @@ class Preparation:
 
     # --- steps -------------------------------------------------------------------------------------------------------
 
+    async def _valid_or_known(
+        self, table: SchemaTable, subject: str, asked: Asked, given: Given, *, deleted: bool
+    ) -> tuple[Checked, tuple[Other, ...]]:
+        """Like ``_checked``, but the rules for new schemas do not apply to one that the subject has."""
+        try:
+            return await self._checked(table, subject, asked, given)
+        except Refusal as refusal:
+            if refusal.code != 42201 or not table.versions(subject, deleted=deleted):
+                raise
+            schema, others = await self._checked(table, subject, asked, given, strict=False)
+            if await self._find(table, subject, schema, others, asked, deleted=deleted) is None:
+                raise
+            return schema, others
+
     async def _checked(
         self, table: SchemaTable, subject: str, asked: Asked, given: Given, *, strict: bool = True
     ) -> tuple[Checked, tuple[Other, ...]]:
         """Return the stored form of a schema, and the schemas that it refers to. Raises Refusal."""
-        references = tuple(_pinned(table, context_of(subject), given.references or ()))
+        references = tuple(_pinned(table, context_of(subject), given.references or (), deleted=not strict))
         others = others_of(table, context_of(subject), references)
         if (size := sum(len(each.schema) for each in others)) > WHOLE_MAX:
             raise Refusal(42209, f"the schemas that it refers to have {size} characters, more than {WHOLE_MAX}")
         kind = (given.schema_type or "AVRO").upper()
         normalize = _normalizes(table, subject, asked)
-        stored = await self._do(Store(Known(kind, Text(given.schema, others)), normalize, strict), Stored)
-        md5 = digest(kind, stored.identity, references)
+        known, level_2 = Known(kind, Text(given.schema, others)), self._level() < 3
+        stored = await self._do(Store(known, normalize, strict, level_2), Stored)
         more = metadata_in(given.metadata), rules_in(given.rule_set)
+        if normalize and kind == "AVRO" and not level_2:  # a schema that was normalized at level 2 keeps its id
+            old = await self._do(Store(known, normalize, strict, level_2=True), Stored)
+            if context_of(subject) in table.ids_of(identity(digest(kind, old.identity, references), *more)):
+                stored = old
+        md5 = digest(kind, stored.identity, references)
         return Checked(kind, stored.schema, references, md5, *more), others
 
     async def _find(
@@ -161,11 +182,11 @@ class Preparation:
         return found
 
 
-def _pinned(table: SchemaTable, context: str, references: Iterable[Reference]) -> Iterable[Reference]:
+def _pinned(table: SchemaTable, context: str, references: Iterable[Reference], *, deleted: bool) -> Iterable[Reference]:
     """Yield references with the numbers of their versions. Raises Refusal if one does not exist."""
     for each in references:
         try:
-            version = version_at(table, in_context(context, each.subject), str(each.version))
+            version = version_at(table, in_context(context, each.subject), str(each.version), deleted=deleted)
         except Refusal as refusal:
             raise Refusal(42201, f"the reference {each.name[:100]!r}: {refusal}") from refusal
         yield Reference(each.name, each.subject, version.version)

@@ -26,11 +26,13 @@ from .preparing import Decide, Preparation
 from .reading import Answer
 from .records import Record, decode_record, encode_key, encode_value
 from .refusals import Refusal
-from .requests import asked_in
+from .requests import Asked, asked_in
 from .table import SchemaTable
 
 CONFIGS = {"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "max.message.bytes": str(16 << 20)}
 COMMIT_TIMEOUT_S = 5.0
+PREPARE_S = 7.0
+"""The limit for all jobs of a request, including their wait for a thread. Other nodes wait a second longer."""
 CONFIRM_S = 5.0
 """A leader that the quorum does not answer for so long may be deposed, and refuses requests."""
 UNAVAILABLE, TIMED_OUT = 50004, 50002
@@ -88,7 +90,7 @@ class Registrar(Hosting[HostedSchemas]):
         super().__init__(manager, create_topic, sweep_s=3_600.0)
         self._confirm = confirm
         self._pass_on = pass_on
-        self._preparation = Preparation(run_blocking)
+        self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
 
     def _host(self, replica: Replica) -> HostedSchemas:
         return HostedSchemas(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
@@ -124,6 +126,14 @@ class Registrar(Hosting[HostedSchemas]):
             why = "the metadata quorum does not answer, so another node may lead the registry now"
             raise Declined(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
 
+    async def _prepared(self, table: SchemaTable, asked: Asked) -> Decide:
+        try:
+            async with asyncio.timeout(PREPARE_S):
+                return await self._preparation.prepare(table, asked)
+        except TimeoutError:
+            why = f"the registry is busy checking schemas, and did not finish this one within {PREPARE_S:.0f} seconds"
+            raise Refusal(TIMED_OUT, why, "Try again.") from None
+
     async def _decided(self, shard: HostedSchemas | None, request: SchemasRequest) -> SchemasResponse:
         """Decide on a request. Without a shard, the registry is empty."""
         asked = asked_in(request)
@@ -131,7 +141,7 @@ class Registrar(Hosting[HostedSchemas]):
         try:
             while True:
                 changes = table.changes
-                decide = await self._preparation.prepare(table, asked)
+                decide = await self._prepared(table, asked)
                 if shard is None:
                     return _answered(decide(table))
                 if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones

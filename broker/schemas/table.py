@@ -135,6 +135,10 @@ class SchemaTable:
         """Return the versions that use this one and exist."""
         return [each for each in self._all_at(self._users.get((subject, version), ())) if not each.deleted]
 
+    def is_referenced(self, subject: str, version: int) -> bool:
+        """Return whether any version uses this one. Deleted ones count: they still decode old records."""
+        return bool(self._users.get((subject, version)))
+
     def owners(self, versions: Iterable[KeptVersion]) -> list[Owner]:
         """Return the subjects of these versions, and of all that refer to them. Deleted versions count."""
         own = {(version.subject, version.version) for version in versions}

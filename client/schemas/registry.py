@@ -62,7 +62,7 @@ class Registry:
     async def _imported(self, references: Iterable[dict[str, Any]]) -> AsyncIterator[tuple[str, str]]:
         for each in references:
             path = ("subjects", each["subject"], "versions", str(each["version"]))
-            found = await ask_registry(self._cluster, "GET", *path, query={"format": "serialized"})
+            found = await ask_registry(self._cluster, "GET", *path, query={"format": "serialized", "deleted": "true"})
             async for file in self._imported(found.get("references", ())):
                 yield file
             yield each["name"], found["schema"]

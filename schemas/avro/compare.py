@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ..model import READS_OLD, Break, Direction
+from ..model import READS_OLD, Break, Direction, check_deadline
 from .types import Field, Type
 
 _WIDER = {
@@ -25,10 +25,12 @@ class _Comparison:
     """Remembers the pairs of records that it compares, because they may contain each other."""
 
     def __init__(self, direction: Direction) -> None:
-        self._seen: set[tuple[int, int]] = set()
+        self._seen: dict[tuple[int, int], None] = {}  # the newest last
+        self._failed: set[tuple[int, int]] = set()  # branches of unions that cannot read a type
         self._direction = direction
 
     def find(self, reader: Type, writer: Type, place: str) -> Iterator[Break]:
+        check_deadline()
         if writer.kind == "union":
             for branch in writer.inner:
                 yield from self.find(reader, branch, place)
@@ -49,11 +51,15 @@ class _Comparison:
         return Break(place, f"is {writer.full_name} now, which the old union does not have", _OTHER_FIELD)
 
     def _fits(self, reader: Type, writer: Type) -> bool:
-        """Return whether a branch of a union can read this. What is found there is not remembered if it cannot."""
-        before = set(self._seen)
+        """Return whether a branch of a union can read this. If not, forget what assumed that it can."""
+        if (id(reader), id(writer)) in self._failed:
+            return False
+        before = len(self._seen)
         fits = next(self.find(reader, writer, ""), None) is None
         if not fits:
-            self._seen = before
+            self._failed.add((id(reader), id(writer)))
+            while len(self._seen) > before:
+                self._seen.popitem()
         return fits
 
     def _named(self, reader: Type, writer: Type, place: str) -> Iterator[Break]:
@@ -66,7 +72,7 @@ class _Comparison:
             if missing:
                 yield self._without_symbols(", ".join(missing), place)
         elif reader.kind in ("record", "error") and (id(reader), id(writer)) not in self._seen:
-            self._seen.add((id(reader), id(writer)))
+            self._seen[id(reader), id(writer)] = None
             for field in reader.fields:
                 yield from self._field(field, writer, f"{reader.name}.{field.name}")
 

@@ -6,10 +6,11 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ..model import SchemaInvalid
+from ..model import SchemaInvalid, check_deadline
 from .types import NAMED, PRIMITIVES, Field, Type
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z", re.ASCII)
+_STRING_OR_COMMENT = re.compile(r'"(?:\\.|[^"\\])*+"?|//[^\r\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
 _OF_TYPES = frozenset({"doc", "fields", "items", "name", "namespace", "size", "symbols", "values", "type", "aliases"})
 _OF_FIELDS = frozenset({"default", "doc", "name", "order", "type", "aliases"})
 _ORDERS = ("ascending", "descending", "ignore")
@@ -36,7 +37,16 @@ def parse_all(text: str, references: Iterable[str], *, strict: bool = True) -> t
         raise SchemaInvalid("the schema is nested too deeply") from None
 
 
+def _without_comment(found: re.Match[str]) -> str:
+    """Return spaces for a comment, so that errors keep their positions. Strings and unclosed comments stay."""
+    token = found[0]
+    is_comment = token.startswith("//") or (token.startswith("/*") and token[2:].endswith("*/"))
+    return re.sub(r"[^\n]", " ", token) if is_comment else token
+
+
 def _json(text: str) -> Any:
+    if "//" in text or "/*" in text:  # Java's parser allows comments
+        text = _STRING_OR_COMMENT.sub(_without_comment, text)
     try:
         return json.loads(text)
     except ValueError as error:
@@ -164,6 +174,7 @@ class _Reader:
 
 def _fits(value: Any, kind: Type) -> bool:
     """Return whether a default has the right type. That of a union may be of any branch."""
+    check_deadline()
     match kind.kind:
         case "null":
             return value is None

@@ -9,10 +9,10 @@ from .text import to_text
 from .types import Type
 
 
-def stored(text: Text, *, normalize: bool = False, strict: bool = True) -> Stored:
+def stored(text: Text, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> Stored:
     """See formats.Format."""
     kind, defined = _parsed(text, strict)
-    written = to_text(kind, defined, normalize=normalize)
+    written = to_text(kind, defined, normalize=normalize, nested=not level_2)
     return Stored(written, written)
 
 

@@ -7,20 +7,21 @@ from typing import Any
 from .types import NAMED, Field, Type
 
 
-def to_text(kind: Type, defined: Iterable[str] = (), *, normalize: bool = False) -> str:
+def to_text(kind: Type, defined: Iterable[str] = (), *, normalize: bool = False, nested: bool = True) -> str:
     """Return the text that a registry stores. Types whose whole names are ``defined`` elsewhere stand in it by name.
 
-    With ``normalize``, the attributes that Avro does not know are sorted.
+    With ``normalize``, the attributes that Avro does not know are sorted; with ``nested`` also the objects in them.
     """
-    return json.dumps(_Writer(defined, normalize).shown(kind, ""), ensure_ascii=False, separators=(",", ":"))
+    return json.dumps(_Writer(defined, normalize, nested).shown(kind, ""), ensure_ascii=False, separators=(",", ":"))
 
 
 class _Writer:
     """Knows the named types that were written so far: each definition stands in the text once."""
 
-    def __init__(self, defined: Iterable[str], normalize: bool) -> None:
+    def __init__(self, defined: Iterable[str], normalize: bool, nested: bool) -> None:
         self._written = set(defined)
         self._normalize = normalize
+        self._nested = nested
 
     def shown(self, kind: Type, space: str) -> Any:
         """Return a type as the JSON value that defines or names it within the namespace ``space``."""
@@ -72,4 +73,6 @@ class _Writer:
         return found | self._more(field.more)
 
     def _more(self, attributes: dict[str, Any]) -> dict[str, Any]:
+        if self._normalize and self._nested:
+            return dict(json.loads(json.dumps(attributes, sort_keys=True)))
         return dict(sorted(attributes.items())) if self._normalize else attributes

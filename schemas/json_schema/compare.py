@@ -5,15 +5,18 @@ The comparison is careful: if it cannot prove that a reader accepts everything, 
 
 import json
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any
 
-from ..model import Break, Direction, SchemaInvalid
+from ..model import Break, Direction, SchemaInvalid, check_deadline
 from .documents import Document, Node
+from .equality import Equality
 from .limits import Narrower, narrower
-from .writers import TYPES, Writer, followed, item_of, patterns_of, property_of, rest_of, types_of, values_of
+from .writers import TYPES, Writer, followed, is_alias, item_of, patterns_of, property_of, rest_of, types_of, values_of
 
 STEPS_MAX = 200_000
 """Pairs of schemas that are compared before this gives up: alternatives within others can be very many."""
+_Pair = tuple[int, tuple[int, ...]]
 _LENIENT = "set compatibilityPolicy=LENIENT if no program writes unknown properties"
 
 
@@ -28,25 +31,40 @@ class _Comparison:
 
     def __init__(self, direction: Direction) -> None:
         self._direction = direction
-        self._seen: set[tuple[int, tuple[int, ...]]] = set()
+        self._equality = Equality()
+        self._seen: dict[_Pair, None] = {}  # pairs that fit, are being compared, or were reported; the newest last
+        self._failed: dict[_Pair, Break] = {}  # pairs that do not fit, whatever is assumed about others
+        self._probes = 0  # alternatives that are being tried: there, the first break decides
         self._steps = 0
 
     def find(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
-        for written in writer.alternatives():
+        parts = [part for part in followed(reader) if not is_alias(part) and not self._is_among(part, writer)]
+        for written in writer.alternatives() if parts else ():
             if not written.is_impossible:
-                for part in followed(reader):
+                for part in parts:
                     yield from self._part(part, written, place)
 
+    def _is_among(self, reader: Node, writer: Writer) -> bool:
+        """Return whether the writer has an equal schema, which every value that it wrote satisfies."""
+        return any(self._equality.holds(reader, part) for part in writer.parts)
+
     def _part(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
-        self._steps += 1
-        if self._steps > STEPS_MAX:
-            raise SchemaInvalid("it has too many alternatives within others to be compared")
+        check_deadline()
         if reader.schema is False:
             yield self._break(place, ("is forbidden now", "was forbidden before"), "Allow it.")
         key = (id(reader.schema), writer.key)
-        if not isinstance(reader.schema, dict) or not reader.schema or key in self._seen:
-            return
-        self._seen.add(key)
+        if self._probes and key in self._failed:
+            yield self._failed[key]
+        elif isinstance(reader.schema, dict) and reader.schema and key not in self._seen:
+            self._seen[key] = None
+            for found in () if self._is_among(reader, writer) else self._keywords(reader, writer, place):
+                self._failed[key] = found
+                yield found
+
+    def _keywords(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+        self._steps += 1
+        if self._steps > STEPS_MAX:
+            raise SchemaInvalid("it has too many alternatives within others to be compared")
         types, wanted = writer.types, types_of(reader.schema)
         if not types <= wanted:
             yield self._other_type(types, wanted, place)
@@ -119,11 +137,13 @@ class _Comparison:
         )
 
     def _fits(self, reader: Node, writer: Writer) -> bool:
-        """Return whether a branch accepts this. What is found there is not remembered if it does not."""
-        before = set(self._seen)
+        """Return whether a branch accepts this. If not, forget the pairs that fitted on the assumption that it does."""
+        before = len(self._seen)
+        self._probes += 1
         fits = next(self.find(reader, writer, ""), None) is None
-        if not fits:
-            self._seen = before
+        self._probes -= 1
+        while not fits and len(self._seen) > before:
+            self._seen.popitem()
         return fits
 
     # --- objects -----------------------------------------------------------------------------------------------------
@@ -131,6 +151,9 @@ class _Comparison:
     def _properties(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
         mine = reader.schema.get("properties")
         names = list(mine) if isinstance(mine, dict) else []
+        if self._probes:  # what distinguishes alternatives comes first, before anything recursive
+            yield from self._required(reader, writer, place)
+            names.sort(key=lambda name: not _has_values(property_of(reader, name)))
         for name in dict.fromkeys([*names, *writer.properties()]):
             yield from self._property(name, reader, writer, f"{place}.{name}".removeprefix("."))
         yield from self._unknown_properties(reader, writer, place)
@@ -155,14 +178,13 @@ class _Comparison:
 
     def _property(self, name: str, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
         written = writer.of_property(name)
-        if written.is_impossible:
+        is_open = not writer.knows(name) and written.is_anything
+        if written.is_impossible or (is_open and self._direction.lenient):
             return
         for node in property_of(reader, name):
-            is_new = not writer.knows(name)
-            found = list(self.find(node, written, place))
-            if found and is_new and written.is_anything:
-                if not self._direction.lenient:
-                    yield self._in_open_object(place)
+            found = list(islice(self.find(node, written, place), 1 if self._probes else None))
+            if found and is_open:
+                yield self._in_open_object(place)
             elif found and node.schema is False and rest_of(reader).schema is False:
                 if not self._direction.lenient:
                     yield self._in_closed_object(place)
@@ -210,6 +232,10 @@ def _single_items(schema: dict[str, Any]) -> int:
     """Return the number of items that have a schema each."""
     found = schema.get("prefixItems", schema.get("items"))
     return len(found) if isinstance(found, list) else 0
+
+
+def _has_values(nodes: Iterable[Node]) -> bool:
+    return any(values_of(part.schema) for node in nodes for part in followed(node) if isinstance(part.schema, dict))
 
 
 def _has_default(nodes: Iterable[Node]) -> bool:

@@ -7,15 +7,21 @@ from contextlib import suppress
 from functools import reduce
 from operator import getitem
 from typing import Any, NamedTuple
-from urllib.parse import unquote, urldefrag, urljoin
+from urllib.parse import unquote, urljoin
 
 from ..model import SchemaInvalid, Text
 
 META = ("http://json-schema.org/", "https://json-schema.org/")
 """How the addresses of JSON Schema's own schemas begin. Every schema fits them."""
-_NO_SCHEMAS = ("enum", "const", "default", "examples")
-_OF_SCHEMAS = ("properties", "patternProperties", "definitions", "$defs", "dependencies", "dependentSchemas")
+NO_SCHEMAS = ("enum", "const", "default", "examples")
+OF_SCHEMAS = ("properties", "patternProperties", "definitions", "$defs", "dependencies", "dependentSchemas")
 """Attributes whose values have a schema for each name."""
+APPLICATORS = frozenset({
+    "allOf", "anyOf", "oneOf", "not", "if", "then", "else", "items", "prefixItems", "additionalItems", "contains",
+    "unevaluatedItems", "additionalProperties", "unevaluatedProperties", "propertyNames",
+})  # fmt: skip
+ANNOTATIONS = frozenset({"title", "description", "$comment", "examples", "definitions", "$defs", "$id"})
+"""Keywords that constrain no value. Definitions count where a reference names them."""
 
 
 _TYPES = ("null", "boolean", "integer", "number", "string", "array", "object")
@@ -37,28 +43,43 @@ class Document:
     def __init__(self, root: Any, others: Mapping[str, "Document"]) -> None:
         self.root = root
         self.others = others
-        self.address = _id(root)
-        self._named: dict[str, Any] = {}  # by $id, or by # and an anchor
-        for part in _parts(root):
-            for name in ("$anchor", "$dynamicAnchor"):
-                if isinstance(part.get(name), str):
-                    self._named[f"#{part[name]}"] = part
-            if found := _id(part):
-                self._named[found if found.startswith("#") else urljoin(self.address, found)] = part
+        self.address = _id(root).partition("#")[0]
+        self._named: dict[str, Any] = {}  # by $id, or by that with # and an anchor
+        self._bases: dict[int, str] = {}  # the base URI of each part, by the part's identity
+        self._found: dict[tuple[str, str], Node] = {}
+        for part, base in _scoped(root):
+            self._bases[id(part)] = base
+            own = _id(part)
+            if own and not own.startswith("#"):
+                self._named[base] = part
+            for anchor in (part.get("$anchor"), part.get("$dynamicAnchor"), own.partition("#")[2]):
+                if anchor and isinstance(anchor, str):
+                    self._named[f"{base}#{anchor}"] = part
+                    self._named[f"#{anchor}"] = part
 
-    def find(self, reference: str) -> "Node":
-        """Return what ``$ref`` names. Raises SchemaInvalid."""
-        address, fragment = urldefrag(reference)
-        whole = urljoin(self.address, address)
-        if address in self.others or whole in self.others:
+    def find(self, reference: str, within: Any = None) -> "Node":
+        """Return what ``$ref`` names in the part ``within``. Raises SchemaInvalid."""
+        key = self._bases.get(id(within), self.address), reference
+        if key not in self._found:
+            try:
+                self._found[key] = self._resolve(*key)
+            except SchemaInvalid:  # generators often give a part an $id, and still refer to the root's definitions
+                self._found[key] = self._resolve(self.address, reference)
+        return self._found[key]
+
+    def _resolve(self, base: str, reference: str) -> "Node":
+        address, _, fragment = reference.partition("#")
+        whole = _joined(base, address)
+        if address in self.others or (whole in self.others and (address or base == self.address)):
             other = self.others.get(address) or self.others[whole]
             return Node(other.inside(other.root, fragment, reference), other)
         if whole.startswith(META):
             return Node(True, self)
-        if not address or whole == self.address:
+        if whole == self.address:
             return Node(self.inside(self.root, fragment, reference), self)
-        if whole in self._named:
-            return Node(self.inside(self._named[whole], fragment, reference), self)
+        for document in (self, *self.others.values()):
+            if whole in document._named:
+                return Node(document.inside(document._named[whole], fragment, reference), document)
         raise SchemaInvalid(
             f"it refers to {reference[:200]!r}, which is neither in it nor among its references. Nothing is fetched"
             " from elsewhere: register that schema, and name it in the references"
@@ -66,8 +87,9 @@ class Document:
 
     def inside(self, part: Any, fragment: str, reference: str) -> Any:
         """Return what a fragment such as ``/definitions/address`` names in a part. Raises SchemaInvalid."""
-        if f"#{fragment}" in self._named:
-            return self._named[f"#{fragment}"]
+        for name in (f"{self._bases.get(id(part), '')}#{fragment}", f"#{fragment}"):
+            if name in self._named:
+                return self._named[name]
         for step in fragment.split("/")[1:]:
             step = unquote(step).replace("~1", "/").replace("~0", "~")
             if isinstance(part, dict) and step in part:
@@ -106,9 +128,9 @@ def read(text: Text, *, strict: bool) -> Document:
         place = "/".join(map(str, error.absolute_path))
         raise SchemaInvalid(f"{place or 'the schema'}: {error.message[:300]}")
     document = Document(root, others)
-    for part in _parts(root):
+    for part in parts_of(root):
         if isinstance(part.get("$ref"), str):
-            document.find(part["$ref"])
+            document.find(part["$ref"], part)
     return document
 
 
@@ -144,7 +166,7 @@ def _errors(root: Any) -> Iterator[Any]:
 
 def _mended(root: Any) -> Any:
     """Return a schema without the attributes that are not valid. Old programs took no notice of them."""
-    if all(_is_sound(part) for part in _parts(root)):
+    if all(_is_sound(part) for part, _ in _scoped(root, only_keywords=True)):
         return root
     for error in reversed(list(_errors(root))):
         if not error.absolute_path:
@@ -163,20 +185,38 @@ def _is_sound(part: dict[str, Any]) -> bool:
     )
 
 
-def _parts(root: Any) -> Iterator[dict[str, Any]]:
+def parts_of(root: Any) -> Iterator[dict[str, Any]]:
     """Yield all objects that are schemas."""
-    pending = [root]
+    return (part for part, _ in _scoped(root))
+
+
+def _scoped(root: Any, *, only_keywords: bool = False) -> Iterator[tuple[dict[str, Any], str]]:
+    """Yield all objects that are schemas, each with the base URI of its references.
+
+    With ``only_keywords``, skip those below unknown keywords, as the metaschema does.
+    """
+    pending = [(root, "")]
     while pending:
-        found = pending.pop()
+        found, base = pending.pop()
         if isinstance(found, dict):
-            yield found
+            base = _joined(base, _id(found).partition("#")[0])
+            yield found, base
             for name, value in found.items():
-                if name in _OF_SCHEMAS and isinstance(value, dict):
-                    pending += value.values()
-                elif name not in _NO_SCHEMAS:
-                    pending.append(value)
+                if name in OF_SCHEMAS and isinstance(value, dict):
+                    pending += [(each, base) for each in value.values()]
+                elif isinstance(value, dict | list) and (
+                    name in APPLICATORS if only_keywords else name not in NO_SCHEMAS
+                ):
+                    pending.append((value, base))
         elif isinstance(found, list):
-            pending += found
+            pending += [(each, base) for each in found]
+
+
+def _joined(base: str, address: str) -> str:
+    try:
+        return urljoin(base, address) if address else base
+    except ValueError:  # it is no URI, and can only be compared as text
+        return address
 
 
 def _id(part: Any) -> str:

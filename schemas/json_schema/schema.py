@@ -8,7 +8,7 @@ from .compare import breaks as breaks_between
 from .documents import Document, loaded, read
 
 
-def stored(text: Text, *, normalize: bool = False, strict: bool = True) -> Stored:
+def stored(text: Text, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> Stored:
     """See formats.Format."""
     if strict:
         _read(text, strict)

@@ -5,8 +5,8 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from ..model import SchemaInvalid
-from .documents import Node
+from ..model import SchemaInvalid, check_deadline
+from .documents import ANNOTATIONS, Node
 
 TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """``number`` stands for the numbers that are not whole."""
@@ -40,20 +40,26 @@ def followed(node: Node) -> list[Node]:
             pending += [Node(part, each.document) for part in each.schema.get("allOf") or ()]
             if isinstance(reference := each.schema.get("$ref"), str):
                 try:
-                    pending.append(each.document.find(reference))
+                    pending.append(each.document.find(reference, each.schema))
                 except SchemaInvalid:
                     continue
     return found
+
+
+def is_alias(node: Node) -> bool:
+    """Return whether a schema only refers to another one, and so adds nothing to what ``followed`` returns."""
+    return isinstance(node.schema, dict) and "$ref" in node.schema and len(node.schema.keys() - ANNOTATIONS) == 1
 
 
 class Writer:
     """The schemas that apply to a value which was written. All of them are followed."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
+        check_deadline()
         parts = {id(part.schema): part for node in nodes for part in followed(node)}
         self.is_impossible = any(part.schema is False for part in parts.values())
         self.parts = [part for part in parts.values() if isinstance(part.schema, dict)]
-        self.key = tuple(sorted(id(part.schema) for part in self.parts))
+        self.key = tuple(sorted(id(part.schema) for part in self.parts if not is_alias(part)))
 
     def all(self, name: str) -> Iterator[Any]:
         """Yield the values of an attribute."""
@@ -95,9 +101,11 @@ class Writer:
         return found
 
     def _choices(self) -> Iterator[tuple[tuple[int, str], list[Node]]]:
+        """Yield the lists of alternatives of which none is among the parts yet."""
+        chosen = {id(part.schema) for part in self.parts}
         for part in self.parts:
             for name in ("anyOf", "oneOf"):
-                if isinstance(branches := part.schema.get(name), list):
+                if isinstance(branches := part.schema.get(name), list) and chosen.isdisjoint(map(id, branches)):
                     yield (id(part.schema), name), [Node(branch, part.document) for branch in branches]
 
     def of_property(self, name: str) -> "Writer":

@@ -12,7 +12,7 @@ from .confluent_files import CONFLUENT_FILES
 
 OF_GOOGLE = {"google/protobuf/": "grpcio-tools", "google/type/": "googleapis-common-protos"}
 """How the names of Google's files begin, and the distributions that have them."""
-_TOKEN = re.compile(
+TOKEN = re.compile(
     r"""//[^\n]*|/\*.*?\*/|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'|[A-Za-z_][A-Za-z0-9_]*|[^\s]""", re.DOTALL
 )
 _KINDS_OF_IMPORT = ("public", "weak", "option")
@@ -20,7 +20,7 @@ _KINDS_OF_IMPORT = ("public", "weak", "option")
 
 def imports_of(text: str) -> Iterator[str]:
     """Yield the names of the files that a text imports. Raises SchemaInvalid if one is written in an unusual way."""
-    tokens = iter([found for found in _TOKEN.findall(text) if not found.startswith(("//", "/*"))])
+    tokens = iter([found for found in TOKEN.findall(text) if not found.startswith(("//", "/*"))])
     before = ";"
     for token in tokens:
         if before in ";}" and token == "import":

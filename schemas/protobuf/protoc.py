@@ -1,23 +1,64 @@
 """Runs protoc, Google's compiler, in a process and an empty folder of its own."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
-from ..model import SchemaInvalid, Text
+from ..model import Other, SchemaInvalid, Text, check_deadline
+from .dialect import MAP_ENTRY, mark_map_entries, with_meta_import, without_options
 from .imports import imports_of, known_file
 
 MAIN = "this.schema.proto"
 """The name of the checked file, which no other one has."""
 TIMEOUT_S = 5.0
 PROTOC = (sys.executable, "-P", "-m", "grpc_tools.protoc")
+_UNKNOWN_OPTION = re.compile(r'^(?:line |(.+?):)\d+:\d+: Option "([^"]+)" unknown', re.MULTILINE)
+
+
+class Compiled(NamedTuple):
+    """``is_adapted``: protoc refuses the original text. ``lacks_options``: the descriptors omit unknown options."""
+
+    files: FileDescriptorSet
+    is_adapted: bool = False
+    lacks_options: bool = False
+
+
+def compiled_leniently(text: Text) -> Compiled:
+    """Compile a schema, also one that only Confluent's parser accepts. Raises SchemaInvalid."""
+    try:
+        return Compiled(compiled(text))
+    except SchemaInvalid as error:
+        if MAP_ENTRY not in str(error) and not _UNKNOWN_OPTION.search(str(error)):
+            raise
+    originals = {other.name: other.schema for other in text.others} | {MAIN: text.schema}
+    sources = {name: without_options(with_meta_import(source), [MAP_ENTRY]) for name, source in originals.items()}
+    lacks_options = False
+    while True:
+        others = tuple(Other(other.name, sources[other.name]) for other in text.others)
+        try:
+            found = compiled(Text(sources[MAIN], others))
+            break
+        except SchemaInvalid as error:
+            before = dict(sources)
+            for name, option in dict.fromkeys(_UNKNOWN_OPTION.findall(str(error))):
+                if (name or MAIN) in sources:
+                    sources[name or MAIN] = without_options(sources[name or MAIN], [option])
+            if sources == before:
+                raise
+            lacks_options |= sources[MAIN] != before[MAIN]
+    for file in found.file:
+        mark_map_entries(file, originals.get(file.name, ""))
+    return Compiled(found, True, lacks_options)
 
 
 def compiled(text: Text) -> FileDescriptorSet:
     """Return the descriptors of a schema and all that it imports. It is the last one. Raises SchemaInvalid."""
+    check_deadline()
     files = _needed(text)
     with TemporaryDirectory(prefix="ottla-protoc-") as folder:
         _write(Path(folder), files)

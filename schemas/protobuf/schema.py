@@ -4,22 +4,27 @@ import base64
 import re
 from functools import lru_cache
 
-from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 
 from ..model import Break, Direction, SchemaInvalid, Stored, Text
 from .compare import breaks as breaks_between
+from .dialect import tokens_of
 from .options import quoted
 from .printing import printed
-from .protoc import compiled
+from .protoc import Compiled, compiled_leniently
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+=*\s*")
 """No text of a .proto file is like this, since it has quotes or semicolons."""
 
 
-def stored(text: Text, *, normalize: bool = False, strict: bool = True) -> Stored:
+def stored(text: Text, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> Stored:
     """See formats.Format. The identity depends neither on spaces nor on comments."""
-    files = _compiled(text)
+    files, is_adapted, lacks_options = _compiled(text)
+    if is_adapted and level_2:
+        raise SchemaInvalid("map_entry and options without a definition need level 3: type ottla upgrade finalize")
+    if lacks_options:  # schemas that differ only in these options are different ones
+        return Stored(_source(text), " ".join(token[0] for token in tokens_of(_source(text))))
     *imported, file = files.file
     identity = printed(file, imported, normalize=normalize)
     return Stored(identity if normalize else _source(text), identity)
@@ -27,19 +32,19 @@ def stored(text: Text, *, normalize: bool = False, strict: bool = True) -> Store
 
 def breaks(reader: Text, writer: Text, direction: Direction) -> list[Break]:
     """See formats.Format."""
-    return breaks_between(_compiled(reader), _compiled(writer), direction)
+    return breaks_between(_compiled(reader).files, _compiled(writer).files, direction)
 
 
 def formatted(text: Text, form: str) -> str:
     """See formats.Format. ``serialized`` is the descriptor in Base64."""
     if form != "serialized":
         return text.schema
-    return base64.b64encode(_compiled(text).file[-1].SerializeToString()).decode()
+    return base64.b64encode(_compiled(text).files.file[-1].SerializeToString()).decode()
 
 
 @lru_cache(maxsize=100)
-def _compiled(text: Text) -> FileDescriptorSet:
-    return compiled(text._replace(schema=_source(text)))
+def _compiled(text: Text) -> Compiled:
+    return compiled_leniently(text._replace(schema=_source(text)))
 
 
 @lru_cache(maxsize=100)
@@ -52,5 +57,7 @@ def _source(text: Text) -> str:
     except (ValueError, DecodeError) as error:
         raise SchemaInvalid("it is neither the text of a .proto file nor a descriptor in Base64") from error
     imports = "".join(f"import {quoted(name)};\n" for name in file.dependency)
-    imported = compiled(Text(f'syntax = "proto3";\n{imports}', text.others)).file[:-1] if imports else ()
+    imported = (
+        compiled_leniently(Text(f'syntax = "proto3";\n{imports}', text.others)).files.file[:-1] if imports else ()
+    )
     return printed(file, imported)

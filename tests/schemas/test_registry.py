@@ -9,7 +9,9 @@ from urllib.error import HTTPError
 
 import pytest
 
+import ottla.client as ottla
 from ottla.client import sync
+from ottla.client.schemas.registry import Registry
 from ottla.client.testing import LocalCluster
 
 ORDER = {"type": "record", "name": "Order", "namespace": "shop", "fields": [{"name": "number", "type": "long"}]}
@@ -142,3 +144,17 @@ def test_ids_keep_their_meaning_when_the_leader_dies(servers: LocalCluster) -> N
         assert add(servers, "later", schema(doc="later"), other)["id"] > max(ids[0])
     finally:
         servers.start(leader)
+
+
+async def test_hidden_schemas_decode_with_hidden_references(servers: LocalCluster) -> None:
+    money = {"schemaType": "JSON", "schema": '{"title":"hidden money"}'}
+    references = [{"name": "money", "subject": "hidden-money", "version": 1}]
+    bill = {"schemaType": "JSON", "schema": '{"$ref":"money"}', "references": references}
+    ask(servers, "POST", "/subjects/hidden-money/versions", money)
+    schema_id = ask(servers, "POST", "/subjects/hidden-bill/versions", bill)["id"]
+    for subject in ("hidden-bill", "hidden-money"):
+        assert ask(servers, "DELETE", f"/subjects/{subject}") == [1]
+    async with ottla.connect(list(servers)) as client:
+        registry = Registry(client.cluster)
+        await registry.learn([schema_id])
+    assert registry.schema(schema_id).others == (("money", money["schema"]),)

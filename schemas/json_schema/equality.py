@@ -1,0 +1,98 @@
+"""Recognizes parts of two JSON Schemas that are equal, including everything that they refer to."""
+
+import json
+from collections import defaultdict
+from typing import Any
+
+from ..model import SchemaInvalid, check_deadline
+from .documents import ANNOTATIONS, APPLICATORS, OF_SCHEMAS, Node
+
+Key = tuple[int, int]
+Pair = tuple[Node, Node]
+
+
+class Equality:
+    """Examines each pair of parts once, also if they refer to each other."""
+
+    def __init__(self) -> None:
+        self._equal: dict[Key, bool] = {}
+
+    def holds(self, one: Node, other: Node) -> bool:
+        """Return whether two schemas have the same constraints."""
+        key = _key((one, other))
+        if key not in self._equal:
+            self._examine((one, other))
+        return self._equal[key]
+
+    def _examine(self, first: Pair) -> None:
+        """Assume that all reachable pairs are equal, then revoke that for each one that leads to a difference."""
+        found: dict[Key, bool] = {}
+        parents: defaultdict[Key, list[Key]] = defaultdict(list)
+        pending = [first]
+        while pending:
+            check_deadline()
+            pair = pending.pop()
+            key = _key(pair)
+            if key in found:
+                continue
+            if key in self._equal:
+                found[key] = self._equal[key]
+                continue
+            children = _children(*pair)
+            found[key] = children is not None
+            for child in children or ():
+                parents[_key(child)].append(key)
+                pending.append(child)
+        different = [key for key, is_equal in found.items() if not is_equal]
+        while different:
+            for parent in parents.pop(different.pop(), ()):
+                found[parent] = False
+                different.append(parent)
+        self._equal |= found
+
+
+def _key(pair: Pair) -> Key:
+    return id(pair[0].schema), id(pair[1].schema)
+
+
+def _children(one: Node, other: Node) -> list[Pair] | None:
+    """Return the pairs of subschemas that must be equal, too, or None if the two differ already."""
+    left, right = one.schema, other.schema
+    if not isinstance(left, dict) or not isinstance(right, dict):
+        return [] if _is_same_value(left, right) else None
+    names = left.keys() - ANNOTATIONS
+    if names != right.keys() - ANNOTATIONS:
+        return None
+    inner: list[tuple[Any, Any]] = []
+    targets: list[Pair] = []
+    for name in names:
+        mine, theirs = left[name], right[name]
+        if name == "$ref" and isinstance(mine, str) and isinstance(theirs, str):
+            targets.append((_target(one), _target(other)))
+        elif name in OF_SCHEMAS and isinstance(mine, dict) and isinstance(theirs, dict):
+            if mine.keys() != theirs.keys():
+                return None
+            inner += [(mine[each], theirs[each]) for each in mine]
+        elif name in APPLICATORS and isinstance(mine, list) and isinstance(theirs, list):
+            if len(mine) != len(theirs):
+                return None
+            inner += zip(mine, theirs, strict=True)
+        elif name in APPLICATORS:
+            inner.append((mine, theirs))
+        elif not _is_same_value(mine, theirs):
+            return None
+    return targets + [(Node(mine, one.document), Node(theirs, other.document)) for mine, theirs in inner]
+
+
+def _target(node: Node) -> Node:
+    try:
+        return node.document.find(node.schema["$ref"], node.schema)
+    except SchemaInvalid:
+        return Node(True, node.document)  # as in writers.followed
+
+
+def _is_same_value(one: Any, other: Any) -> bool:
+    """Compare as JSON: to Python, true equals 1."""
+    return one == other and (
+        isinstance(one, str) or json.dumps(one, sort_keys=True) == json.dumps(other, sort_keys=True)
+    )
