@@ -1,8 +1,27 @@
 """Finds a value in a JSON document by its path."""
 
+from decimal import Decimal
 from typing import Any
 
 import msgspec
+
+from ...tasks.encoding import encoded
+
+
+def _number(text: str) -> float | Decimal:
+    number = float(text)
+    return number if repr(number) == text else Decimal(text)
+
+
+_JSON = msgspec.json.Decoder(float_hook=_number)
+
+
+def decoded(body: bytes) -> Any:
+    """Return a JSON document. A number whose digits a float would change is a Decimal. Raises ValueError."""
+    try:
+        return _JSON.decode(body.removeprefix(b"\xef\xbb\xbf"))
+    except (msgspec.DecodeError, RecursionError, ArithmeticError) as error:
+        raise ValueError(str(error)) from None
 
 
 def find(document: Any, path: str) -> Any:
@@ -24,4 +43,4 @@ def find(document: Any, path: str) -> Any:
 def text_at(document: Any, path: str) -> str | None:
     """Return the value at a path as text, such as a record's key or a part of a URL."""
     found = find(document, path)
-    return found if found is None or isinstance(found, str) else msgspec.json.encode(found).decode()
+    return found if found is None or isinstance(found, str) else (encoded(found) or b"").decode()

@@ -2,30 +2,46 @@
 
 import asyncio
 import hashlib
+import logging
+import time
+from collections import Counter
 from collections.abc import AsyncIterator
-from typing import Any
-from urllib.parse import quote
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlsplit
 
-import msgspec
-from aiohttp import ClientSession, ClientTimeout
+from aiohttp import ClientResponse, ClientSession
+from yarl import URL
 
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import CaughtUp, Record
-from ...secrets import Secret
+from ...model import Bad, CaughtUp, Items, Position, Record, Waiting
+from ...secrets import Secret, hide
+from ...tasks.encoding import encoded
 from ...tasks.progress import SLOW_S
-from .fields import find, text_at
-from .session import check_url, failed, session
+from .fields import decoded, find, text_at
+from .session import PAUSES, Pause, check_url, failed, is_same_origin, request, request_headers, resolved, retry_after_s
+
+log = logging.getLogger("ottla.connect")
 
 CURSOR = "{cursor}"
+EMPTY_PAGES_MAX = 20
+"""The source pauses after so many successive pages without news. Some APIs have a new cursor in each response."""
+DIGESTS_MAX = 20_000
+"""A position has the digests of at most so many items. A larger page is compared as a whole."""
+
+
+class _Page(NamedTuple):
+    items: list[Any]
+    following: str | None  # the cursor or URL of the next page
+    digest: str
 
 
 class HttpPollSource(Source):
     """Requests a URL again and again, and writes the items of its JSON answer.
 
-    If the URL has ``{cursor}``, each request continues after the last one. Without it, an answer is written
-    whenever it has changed.
+    With ``cursor``, ``next_url`` or ``link_header`` it reads page after page, and then polls the last page for new
+    items. Without them, an answer is written whenever it has changed.
     """
 
     url: str
@@ -38,19 +54,31 @@ class HttpPollSource(Source):
     """The place of the next cursor in the answer, such as ``next`` or ``data.orders.-1.id``. -1 is the last item."""
     start: str = ""
     """The cursor of the first request."""
+    next_url: str = ""
+    """The place of the next page's URL in the answer, such as ``links.next``."""
+    link_header: bool = False
+    """The next page's URL is in the header ``Link``, with ``rel="next"``."""
     key: str = ""
     """The place of the record's key in an item, such as ``id``."""
     every_s: float = 60.0
     """The pause in seconds before the next request if there was nothing new."""
     authorization: Secret = Secret("")
     """The header ``Authorization``, such as ``Bearer ${env:TOKEN}``."""
+    headers: list[str] = []  # noqa: RUF012
+    """Further headers of each request, such as ``["X-Api-Key: ${env:KEY}"]``."""
 
     async def open(self) -> None:
         """See Connector.open."""
         check_url(self.url)
         if (CURSOR in self.url) != bool(self.cursor):
             raise ConfigError("cursor and {cursor} in url need each other.")
-        self._session: ClientSession = session(self.authorization)
+        if bool(self.cursor) + bool(self.next_url) + self.link_header > 1:
+            raise ConfigError("cursor, next_url and link_header exclude each other.")
+        self._headers = request_headers(self.authorization, self.headers)
+        self._origin = URL(self.url)
+        self._secret_query = {name: value for name, value in self._origin.query.items() if hide(value) != value}
+        self._warned: set[str] = set()
+        self._session = ClientSession()
         self._due_s = 0.0  # the time of the next request
 
     async def close(self) -> None:
@@ -58,29 +86,169 @@ class HttpPollSource(Source):
         if hasattr(self, "_session"):
             await self._session.close()
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[list[Record] | CaughtUp]:
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[Items]:
         """See Source.read."""
+        if (pause_s := PAUSES.get((self.connector_name, self.url), Pause()).until_s - time.monotonic()) > 0:
+            yield Waiting("the end of the server's Retry-After")
+            await asyncio.sleep(pause_s)
+            yield Waiting("")
         if self._due_s:  # the last request has read everything
             yield CaughtUp(max(0.0, self._due_s - asyncio.get_running_loop().time()) + SLOW_S)
         await asyncio.sleep(self._due_s - asyncio.get_running_loop().time())
-        while True:
-            url = self.url.replace(CURSOR, quote(self.start if position is None else position, safe=""))
-            async with self._session.get(url, timeout=ClientTimeout(60)) as answer:
-                if answer.status >= 300:
-                    raise await failed(answer)
-                body = await answer.read()
-            try:
-                document = msgspec.json.decode(body)
-            except msgspec.DecodeError as error:
-                raise RuntimeError(f"{answer.url.host} answered with something else than JSON: {error}") from None
-            items = find(document, self.items)
-            items = items if isinstance(items, list) else [] if items is None else [items]
-            after = text_at(document, self.cursor) if self.cursor else hashlib.sha256(body).hexdigest()
-            if items and after != position:
-                records = [Record(self.topic, item, text_at(item, self.key) if self.key else None) for item in items]
-                records[-1].position = position = after if after is not None else position
-                yield records
-                if self.cursor and after is not None:
-                    continue
-            self._due_s = asyncio.get_running_loop().time() + self.every_s
-            return
+        if self.cursor or self.next_url or self.link_header:
+            async for item in self._pages(position):
+                yield item
+        elif (page := await self._fetch(self._origin)).items and page.digest != position:
+            yield self._records(page.items, page.digest)
+        self._due_s = asyncio.get_running_loop().time() + self.every_s
+
+    async def _pages(self, position: Any) -> AsyncIterator[Items]:
+        """Read up to the last page.
+
+        A position has the cursor or URL of the page to request, and the digests of its items that are written. If that
+        page links to an earlier one, ``back`` has the link. Text is a cursor without digests.
+        """
+        at = position["page"] if isinstance(position, dict) else position if self.cursor else None
+        seen: list[str] = position["seen"] if isinstance(position, dict) else []
+        at = (self.start if self.cursor else "") if at is None else at
+        back = position.get("back") if isinstance(position, dict) else None
+        visited, empty = {at, back}, 0
+        while empty < EMPTY_PAGES_MAX:
+            page = await self._fetch(self._url_of(at))
+            if isinstance(position, str) and self.key and self._item_cursor() == self.key:
+                seen = self._at_cursor(page.items, at)  # a key is unique, so this item has made the cursor
+            new = _unseen(page.items, seen)
+            if page.following is None or page.following in visited:
+                last = {"page": at, "seen": _digests(page.items)}
+                if page.following not in (None, at):
+                    self._warn("a page leads back to an earlier one, so it counts as the last one")
+                    last["back"] = page.following or ""
+                if new or last.get("back", back) != back:
+                    yield self._records(new, last) if new else Position(last)
+                return
+            at, seen = page.following, self._at_cursor(page.items, page.following)
+            position = {"page": at, "seen": seen}
+            visited.add(at)
+            empty = 0 if new else empty + 1
+            yield self._records(new, at if self._is_plain(seen) else position) if new else Position(position)
+
+    def _is_plain(self, seen: list[str]) -> bool:
+        """Whether a position can be the cursor alone, which is easier to read and to change."""
+        return bool(self.cursor) and not seen
+
+    def _item_cursor(self) -> str | None:
+        """Return the place of the cursor in an item, if the cursor is a field of the last item."""
+        prefix = f"{self.items}.-1." if self.items else "-1."
+        return self.cursor.removeprefix(prefix) if self.cursor.startswith(prefix) else None
+
+    def _at_cursor(self, items: list[Any], cursor: str) -> list[str]:
+        """Return the digests of the items that the next page repeats if the API includes the cursor's own value."""
+        path = self._item_cursor()
+        return [] if path is None else _digests([item for item in items if text_at(item, path) == cursor])
+
+    def _url_of(self, at: str) -> URL:
+        if self.cursor:
+            if at in (".", "..") and CURSOR in urlsplit(self.url).path:
+                raise RuntimeError(f"the cursor {at!r} would address another resource")
+            return URL(self.url.replace(CURSOR, quote(at, safe="")))
+        url = URL(at, encoded=True) if at else self._origin
+        return url.update_query(self._secret_query) if self._secret_query and is_same_origin(url, self._origin) else url
+
+    async def _fetch(self, url: URL) -> _Page:
+        async with request(self._session, "GET", url, self._origin, self._headers) as answer:
+            if answer.status >= 300:
+                if pause_s := retry_after_s(answer.headers):
+                    PAUSES[self.connector_name, self.url] = Pause(time.monotonic() + pause_s)
+                raise await failed(answer)
+            body = await answer.read()
+        if answer.status == 204:
+            return _Page([], None, "")
+        try:
+            document = decoded(body)
+        except ValueError as error:
+            raise RuntimeError(f"{answer.url.host} answered with something else than JSON: {error}") from None
+        return _Page(self._items(document), self._following(answer, document), hashlib.sha256(body).hexdigest())
+
+    def _items(self, document: Any) -> list[Any]:
+        """Return the items of a response. Raises RuntimeError if they seem to be at another place."""
+        found = find(document, self.items)
+        if found is None and _is_missing(document, self.items):
+            if (other := _place_of_a_list(document)) is not None:
+                raise RuntimeError(f"items is {self.items!r}, which the response lacks. It has a list at {other!r}.")
+            self._warn(f"the response lacks {self.items!r}, the setting items, and counts as empty")
+        return found if isinstance(found, list) else [] if found is None else [found]
+
+    def _following(self, answer: ClientResponse, document: Any) -> str | None:
+        path = self.cursor or self.next_url
+        if self.link_header:
+            links = (link for link in answer.links.values() if "next" in str(link.get("rel", "")).lower().split())
+            text = next((str(link["url"]) for link in links), None)
+        elif not path or find(document, path) is False:
+            return None
+        elif (text := text_at(document, path)) is None and _is_missing(document, path) and find(document, self.items):
+            self._warn(f"a response lacks {path!r}, so it counts as the last page")
+        if not text or self.cursor:
+            return text or None
+        if (url := resolved(answer.url, text)) is None:
+            raise RuntimeError(f"the link to the next page is no URL of HTTP: {text.partition('?')[0]!r:.100}")
+        if self._secret_query and is_same_origin(url, self._origin):  # a position must not have secrets
+            url = url.with_query([(name, value) for name, value in url.query.items() if name not in self._secret_query])
+        return str(url)
+
+    def _records(self, items: list[Any], position: Any) -> list[Record | Bad]:
+        records = [Record(self.topic, item, text_at(item, self.key) if self.key else None) for item in items]
+        records[-1].position = position
+        if self.key and any(record.key is None and record.value is not None for record in records):
+            self._warn(f"an item lacks {self.key!r}, so its record has no key")
+        return [
+            Bad(record, "the item is null, and would be a tombstone") if record.value is None else record
+            for record in records
+        ]
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            log.warning("%s: %s.", self.connector_name, text)
+
+
+def _digest(item: Any) -> str:
+    return hashlib.blake2b(encoded([item]) or b"", digest_size=8).hexdigest()
+
+
+def _digests(items: list[Any]) -> list[str]:
+    return [_digest(item) for item in items] if len(items) <= DIGESTS_MAX else [f"{len(items)}:{_digest(items)}"]
+
+
+def _unseen(items: list[Any], seen: list[str]) -> list[Any]:
+    """Return the items that are not written yet. Of equal items, each digest stands for one."""
+    if not seen:
+        return items
+    if ":" in seen[0]:
+        count = int(seen[0].partition(":")[0])
+        return items[count:] if _digests(items[:count]) == seen else items
+    left, new = Counter(seen), []
+    for item in items:
+        digest = _digest(item)
+        left[digest] -= 1
+        if left[digest] < 0:
+            new.append(item)
+    return new
+
+
+def _is_missing(document: Any, path: str) -> bool:
+    """Whether a path without a value names a field that does not exist. One that is null does exist."""
+    parent, _, name = path.rpartition(".")
+    found = find(document, parent)
+    if found is None:
+        return bool(parent) and _is_missing(document, parent)
+    return name not in found if isinstance(found, dict) else not name.removeprefix("-").isdecimal()
+
+
+def _place_of_a_list(document: Any) -> str | None:
+    """Return the path of the first list that is not empty."""
+    if isinstance(document, list):
+        return "" if document else None
+    for name, value in document.items() if isinstance(document, dict) else ():
+        if (rest := _place_of_a_list(value)) is not None:
+            return f"{name}.{rest}" if rest else str(name)
+    return None

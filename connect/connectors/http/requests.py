@@ -2,25 +2,36 @@
 
 import asyncio
 import hmac
+import re
+import time
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
-import msgspec
 from aiohttp import web
 
-from ottla.client import ConfigError
+from ottla.client import Client, ConfigError
+from ottla.client.produce.placement import MAX_MESSAGE_BYTES
 
 from ...connector import Source
-from ...model import CaughtUp, Record
+from ...model import CaughtUp, Headers, Record
 from ...secrets import Secret
-from .fields import text_at
+from ...tasks.ledger import OVERHEAD_BYTES, config_if_allowed
+from .fields import decoded, text_at
 
 BYTES_MAX = 1 << 20
 BUFFER_BYTES = 64 << 20
 """While bodies of so many bytes are not stored yet, further requests get 503."""
-HEADERS = ("content-type", "user-agent", "idempotency-key")
+HEADERS = ("content-type", "user-agent", "idempotency-key", "stripe-signature")
 """These headers of a request become headers of its record, and those that begin with ``x-``."""
+CREDENTIAL = re.compile(
+    r"(api|access|app|application|client|functions|license|master|private|subscription)[-_]?key"
+    r"|auth(?!or(?!iz))|token|secret|passw|credential|cookie|session|jwt|assertion|oidc"
+)
+"""Headers with such names are not stored, unless the setting ``headers`` has them."""
+HEADER_BYTES = 8
+"""The most that a record needs for the lengths of one header."""
+SIGNATURE_AGE_MAX_S = 300
 
 
 class _Request(NamedTuple):
@@ -43,21 +54,39 @@ class HttpSource(Source):
     key: str = ""
     """The place of the record's key in a JSON body, such as ``order.id``."""
     token: Secret = Secret("")
-    """Requests must have the header ``Authorization: Bearer TOKEN``. An address beyond this machine needs it."""
+    """Requests must have the header ``Authorization: Bearer TOKEN``. An address beyond this machine needs it,
+    or ``signature``."""
+    signature: Literal["none", "github", "stripe"] = "none"
+    """Requests must be signed with HMAC-SHA256, in ``X-Hub-Signature-256`` or in ``Stripe-Signature``."""
+    signing_secret: Secret = Secret("")
+    """The key of ``signature``."""
+    headers: list[str] = []  # noqa: RUF012
+    """The names of further headers of a request that its record gets."""
+
+    _client: Client | None = None
+
+    def attach(self, client: Client) -> None:
+        """See Connector.attach."""
+        self._client = client
 
     async def open(self) -> None:
         """See Connector.open."""
         host, _, port = self.listen.rpartition(":")
         if not host or not port.isdecimal():
             raise ConfigError(f"listen is {self.listen!r}.", hint='Write HOST:PORT, such as "127.0.0.1:8090".')
-        if host not in ("127.0.0.1", "localhost", "[::1]") and not self.token.reveal():
-            raise ConfigError(f"everybody who reaches {self.listen} could write.", hint="Set token.")
+        is_signed = self.signature != "none"
+        if is_signed != bool(self.signing_secret.reveal()):
+            raise ConfigError("signature and signing_secret need each other.")
+        if host not in ("127.0.0.1", "localhost", "[::1]") and not self.token.reveal() and not is_signed:
+            raise ConfigError(f"everybody who reaches {self.listen} could write.", hint="Set token or signature.")
         if not self.path.startswith("/"):
             raise ConfigError(f"path is {self.path!r}.", hint="It begins with /.")
         self._waiting: asyncio.Queue[_Request] = asyncio.Queue()
         self._unconfirmed: deque[tuple[int, _Request]] = deque()
         self._is_reading = False
         self._pending_bytes = 0
+        self._record_bytes_max = MAX_MESSAGE_BYTES
+        self._stored_headers = {*HEADERS, *(name.lower() for name in self.headers)}
         application = web.Application(client_max_size=BYTES_MAX)
         application.router.add_post(self.path, self._take)
         self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=1)
@@ -79,24 +108,27 @@ class HttpSource(Source):
     async def _take(self, request: web.Request) -> web.Response:
         token = self.token.reveal()
         given = request.headers.get("Authorization", "")
-        if token and not hmac.compare_digest(given.encode(), f"Bearer {token}".encode()):
+        if token and not hmac.compare_digest(_raw(given), _raw(f"Bearer {token}")):
             raise web.HTTPUnauthorized(text="The token is missing or wrong.\n")
         body = await request.read()
-        headers = tuple(
-            (name.lower(), value.encode())
-            for name, value in request.headers.items()
-            if name.lower() in HEADERS or name.lower().startswith("x-")
-        )
+        if self.signature != "none" and not self._is_signed(request, body):
+            raise web.HTTPUnauthorized(text="The signature is missing, wrong or too old.\n")
+        headers = self._headers_of(request)
         key = None
         if self.key:
             try:
-                key = text_at(msgspec.json.decode(body), self.key)
-            except msgspec.DecodeError as error:
+                key = text_at(decoded(body), self.key)
+            except ValueError as error:
                 raise web.HTTPBadRequest(text=f"The body is no JSON: {error}\n") from None
             if key is None:
                 raise web.HTTPBadRequest(text=f"The body has no {self.key}.\n")
         if not self._is_reading:
             raise web.HTTPServiceUnavailable(text="The connector does not read yet.\n")
+        size = len(body) + len((key or "").encode()) + OVERHEAD_BYTES
+        size += sum(len(name) + len(value or b"") + HEADER_BYTES for name, value in headers)
+        if size > self._record_bytes_max:
+            text = f"The record would have {size} bytes, and the topic takes {self._record_bytes_max}.\n"
+            raise web.HTTPRequestEntityTooLarge(self._record_bytes_max, size, text=text)
         if self._pending_bytes >= BUFFER_BYTES:
             raise web.HTTPServiceUnavailable(text="Too many records wait to be stored. Send it again later.\n")
         self._pending_bytes += len(body)
@@ -110,8 +142,33 @@ class HttpSource(Source):
             raise web.HTTPServiceUnavailable(text="The record was not stored. Send it again.\n") from None
         return web.Response(status=204)
 
+    def _headers_of(self, request: web.Request) -> Headers:
+        named = ((name.decode("latin-1").lower(), value) for name, value in request.raw_headers)
+        return tuple(
+            (name, value)
+            for name, value in named
+            if name in self._stored_headers or (name.startswith("x-") and not CREDENTIAL.search(name))
+        )
+
+    def _is_signed(self, request: web.Request, body: bytes) -> bool:
+        secret = _raw(self.signing_secret.reveal())
+        if self.signature == "github":
+            expected = "sha256=" + hmac.digest(secret, body, "sha256").hex()
+            return hmac.compare_digest(_raw(request.headers.get("X-Hub-Signature-256", "")), expected.encode())
+        parts = [part.strip().partition("=") for part in request.headers.get("Stripe-Signature", "").split(",")]
+        sent = next((value for name, _, value in parts if name == "t"), "")
+        if not re.fullmatch(r"[0-9]{1,12}", sent) or abs(time.time() - int(sent)) > SIGNATURE_AGE_MAX_S:
+            return False
+        expected = hmac.digest(secret, f"{sent}.".encode() + body, "sha256").hex()
+        # There are several signatures while a secret is rotated.
+        return any(name == "v1" and hmac.compare_digest(_raw(value), expected.encode()) for name, _, value in parts)
+
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | CaughtUp]:
         """See Source.read."""
+        if self._client is not None:
+            await self._client.cluster.topic(self.topic, auto_create=True)
+            config = await config_if_allowed(self._client, self.topic, "read max.message.bytes") or {}
+            self._record_bytes_max = int(config.get("max.message.bytes") or MAX_MESSAGE_BYTES)
         self._is_reading = True
         number = position or 0
         while True:
@@ -136,3 +193,8 @@ class HttpSource(Source):
             self._pending_bytes -= len(request.record.value)
             if not request.stored.done():
                 request.stored.set_result(None)
+
+
+def _raw(text: str) -> bytes:
+    """Return the bytes of a header, which need not be UTF-8."""
+    return text.encode(errors="surrogateescape")

@@ -1,8 +1,16 @@
-"""The client that the connectors for HTTP share."""
+"""The client that the connectors for HTTP share: its headers, redirects and ``Retry-After``."""
 
+import re
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from urllib.parse import urlsplit
 
-from aiohttp import ClientResponse, ClientSession
+from aiohttp import ClientResponse, ClientSession, ClientTimeout
+from yarl import URL
 
 from ottla.client import ConfigError
 
@@ -11,12 +19,33 @@ from ...secrets import Secret
 TEXT_MAX = 200
 BUSY = frozenset({408, 425, 429, 502, 503, 504})
 """Statuses that say nothing about a request: the server takes no other one either."""
+REDIRECTS = frozenset({301, 302, 303, 307, 308})
+KEEP_METHOD = frozenset({307, 308})
+REDIRECTS_MAX = 10
+RETRY_AFTER_MAX_S = 86_400.0
+HEADER = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f\x7f]*)")
+FRAMING = frozenset({"content-length", "transfer-encoding"})
+
+
+@dataclass
+class Pause:
+    """What a connector remembers of ``Retry-After``."""
+
+    until_s: float = 0.0  # on the monotonic clock
+    sent: set[str] = field(default_factory=set)  # the records of an unfinished batch that a sink has delivered
+
+
+PAUSES: dict[tuple[str, str], Pause] = {}
+"""By the name and URL of a connector. Each attempt after a failure has a new connector object."""
 
 
 def check_url(url: str) -> None:
-    """Raise ConfigError if a URL is not one of HTTP."""
-    if urlsplit(url).scheme not in ("http", "https") or not urlsplit(url).hostname:
+    """Raise ConfigError if a URL is not one of HTTP, or if data could choose its server."""
+    parts = urlsplit(url)
+    if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ConfigError("url is not the address of a web server.", hint="It begins with https:// or http://.")
+    if "{key}" in parts.netloc or "{cursor}" in parts.netloc:
+        raise ConfigError("url lets data choose the server.", hint="Use {key} and {cursor} in the path or the query.")
 
 
 def session(authorization: Secret) -> ClientSession:
@@ -24,8 +53,84 @@ def session(authorization: Secret) -> ClientSession:
     return ClientSession(headers={"Authorization": authorization.reveal()} if authorization.reveal() else None)
 
 
+def request_headers(authorization: Secret, lines: Sequence[str]) -> dict[str, str]:
+    """Return the configured headers by their names in lower case. Raises ConfigError, which shows no value."""
+    found: dict[str, str] = {}
+    given = [f"Authorization: {authorization.reveal().strip()}"] if authorization.reveal() else []
+    for line in (*given, *lines):
+        if (match := HEADER.fullmatch(line.strip())) is None:
+            raise ConfigError(
+                "a header is not one line of the form NAME: VALUE.", hint='Write headers = ["X-Api-Key: ${env:KEY}"]'
+            )
+        name = match[1].lower()
+        if name in found or name in FRAMING:
+            raise ConfigError(f"the header {match[1]} is set already.")
+        found[name] = match[2].strip()
+    return found
+
+
+def is_same_origin(one: URL, other: URL) -> bool:
+    """Whether two URLs have the same scheme, host and port."""
+    return (one.scheme, one.host, one.port) == (other.scheme, other.host, other.port)
+
+
+def resolved(base: URL, reference: str) -> URL | None:
+    """Return the target of a link, or None if it is no URL of HTTP. Its percent-encoding is kept."""
+    try:
+        url = base.join(URL(reference, encoded=re.fullmatch(r"[!-~]*", reference) is not None))
+        return url if url.scheme in ("http", "https") and url.host and url.port else None
+    except ValueError:
+        return None
+
+
+@asynccontextmanager
+async def request(
+    client: ClientSession, method: str, url: URL, origin: URL, headers: Mapping[str, str], body: bytes | None = None
+) -> AsyncIterator[ClientResponse]:
+    """Send a request, and yield the last response. Only ``origin`` gets the headers.
+
+    A GET follows all redirects. Other methods follow those that keep the method and body, within the origin.
+    """
+    for left in range(REDIRECTS_MAX, -1, -1):
+        sent = headers if is_same_origin(url, origin) else None
+        if sent is not None and origin.user is not None:
+            url = url.with_user(origin.user).with_password(origin.password)
+        async with client.request(
+            method, url, data=body, headers=sent, allow_redirects=False, timeout=ClientTimeout(60)
+        ) as answer:
+            location = answer.headers.get("Location") if left and answer.status in REDIRECTS else None
+            target = resolved(answer.url, location) if location else None
+            if target is None or not (
+                method == "GET" or (answer.status in KEEP_METHOD and is_same_origin(target, origin))
+            ):
+                yield answer
+                return
+        url = target
+
+
+def retry_after_s(headers: Mapping[str, str]) -> float:
+    """Return the seconds of ``Retry-After``, which is a number or a date (RFC 9110, 10.2.3), or 0."""
+    text = headers.get("Retry-After", "").strip()
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text):
+        return min(float(text), RETRY_AFTER_MAX_S)
+    if (due_s := _time_s(text)) is None:
+        return 0.0
+    now_s = _time_s(headers.get("Date", "")) or time.time()  # the server's clock may differ
+    return min(max(0.0, due_s - now_s), RETRY_AFTER_MAX_S)
+
+
+def _time_s(text: str) -> float | None:
+    try:
+        found = parsedate_to_datetime(text)
+    except (ValueError, OverflowError):
+        return None
+    return found.replace(tzinfo=found.tzinfo or UTC).timestamp()
+
+
 async def failed(answer: ClientResponse) -> Exception:
     """Return the error for an answer. It names no query, which may have a secret."""
     text = (await answer.text(errors="replace"))[:TEXT_MAX].strip()
+    if answer.status in REDIRECTS and (target := resolved(answer.url, answer.headers.get("Location", ""))):
+        text = f"the redirect to {target.origin()}{target.path} is not followed"
     kind = ConnectionError if answer.status in BUSY else RuntimeError
     return kind(f"{answer.url.host}{answer.url.path} answered {answer.status} {answer.reason}: {text}")

@@ -1,37 +1,46 @@
 """The sink for HTTP: a request for each record."""
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Literal
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
-from aiohttp import ClientSession, ClientTimeout
+from aiohttp import ClientResponse, ClientSession
+from yarl import URL
+
+from ottla.client import ConfigError
 
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
-from .session import check_url, failed, session
+from .session import BUSY, PAUSES, Pause, check_url, failed, request, request_headers, retry_after_s
 
-LATER = frozenset({401, 403, 404, 408, 425, 429})
-"""Statuses of clients' errors that say nothing against the record."""
+MISCONFIGURED = frozenset({401, 402, 403, 405, 407, 415, 421, 426, 501, 505, 511})
+"""Statuses that concern the settings or the account, not the record."""
+GONE = frozenset({404, 410})
+SHORT_PAUSE_S, ATTEMPTS = 2.0, 3
+"""``write`` itself waits for a ``Retry-After`` of up to so many seconds, and sends a request so many times."""
 
 
 class HttpSink(Sink):
     """Sends the value of each record to a URL. Records with the same key are sent one after the other.
 
-    A record may be sent twice. Then both requests have the same header ``Idempotency-Key``. A status from 400 to 499
-    makes a dead letter of the record, except 401, 403, 404, 408, 425 and 429.
+    A record may be sent twice. Then both requests have the same header ``Idempotency-Key``. Only a status from 200 to
+    299 is a delivery. One from 400 to 499 makes a dead letter, unless it concerns the settings or the server's load.
     """
 
     url: str
-    """``{topic}`` and ``{key}`` are replaced."""
+    """``{topic}`` and ``{key}`` are replaced. A record whose key is missing, ``.`` or ``..`` is then a dead letter."""
     method: Literal["POST", "PUT", "PATCH"] = "POST"
     """A record without a value is sent as DELETE if the URL has ``{key}``."""
     content_type: str = "application/json"
     """The header ``Content-Type``."""
     authorization: Secret = Secret("")
     """The header ``Authorization``, such as ``Bearer ${env:TOKEN}``."""
+    headers: list[str] = []  # noqa: RUF012
+    """Further headers of each request, such as ``["X-Api-Key: ${env:KEY}"]``."""
     concurrency: int = 20
     """So many requests may be open at once."""
 
@@ -40,9 +49,14 @@ class HttpSink(Sink):
     async def open(self) -> None:
         """See Connector.open."""
         check_url(self.url)
-        self._session: ClientSession = session(self.authorization)
+        self._headers = {"content-type": self.content_type} | request_headers(self.authorization, self.headers)
+        if "idempotency-key" in self._headers:
+            raise ConfigError("the header Idempotency-Key is set already.")
+        self._session = ClientSession()
         self._limit = asyncio.Semaphore(max(1, self.concurrency))
-        self._sent: set[str] = set()  # of a batch that failed, so that its parts do not send them again
+        # After Retry-After, delivered records are remembered, or a batch above a rate limit would never be finished.
+        self._pause = PAUSES.get((self.connector_name, self.url)) or Pause()
+        self._sent = self._pause.sent  # of a batch that failed, so that its parts do not send them again
 
     async def close(self) -> None:
         """See Connector.close."""
@@ -55,10 +69,11 @@ class HttpSink(Sink):
         for record in batch:
             chains[record.topic, record.partition if record.key is None else record.key].append(record)
         done = await asyncio.gather(*map(self._send_all, chains.values()), return_exceptions=True)
-        for error in done:
-            if error is not None:
-                raise error
+        if errors := [error for error in done if error is not None]:
+            raise next((error for error in errors if isinstance(error, DestinationError)), errors[0])
         self._sent.difference_update(map(_identity, batch))
+        if self._pause.until_s <= time.monotonic():
+            PAUSES.pop((self.connector_name, self.url), None)
 
     async def _send_all(self, records: list[Record]) -> None:
         for record in records:
@@ -68,28 +83,55 @@ class HttpSink(Sink):
                 self._sent.add(_identity(record))
 
     def _request(self, record: Record) -> tuple[str, str]:
-        url = self.url.replace("{topic}", quote(record.topic, safe=""))
-        is_gone = record.value is None and "{key}" in url
-        return "DELETE" if is_gone else self.method, url.replace("{key}", quote(record.key or b"", safe=""))
+        """Return the method and the URL. Raises Bad if the URL would be that of another resource."""
+        url = self.url
+        for name, value in (("topic", record.topic), ("key", record.key)):
+            if (part := f"{{{name}}}") in url:
+                text = quote(value or b"", safe="")
+                if not text:
+                    raise Bad(record, f"url has {part}, and the record has no {name}")
+                url = url.replace(part, text)
+                if text in (".", "..") and part in urlsplit(self.url).path:
+                    raise Bad(record, f"the {name} {text!r} would address another resource")
+        return "DELETE" if record.value is None and "{key}" in self.url else self.method, url
 
     async def _send(self, record: Record) -> None:
-        method, url = self._request(record)
-        headers = {"Content-Type": self.content_type, "Idempotency-Key": _identity(record)}
-        data = record.value or b""
-        async with self._session.request(method, url, data=data, headers=headers, timeout=ClientTimeout(60)) as answer:
-            if answer.status < 300 or (method == "DELETE" and answer.status in (404, 410)):
-                return
-            error = await failed(answer)
-            if 400 <= answer.status < 500 and answer.status not in LATER:
-                raise Bad(record, str(error)) from error
-            if answer.status in (401, 403) or (answer.status == 404 and "{key}" not in self.url):
-                raise DestinationError(str(error)) from error
-            raise error
+        method, text = self._request(record)
+        url, headers = URL(text), self._headers | {"Idempotency-Key": _identity(record)}
+        for _ in range(ATTEMPTS):
+            while (left_s := self._pause.until_s - time.monotonic()) > 0:
+                if left_s > SHORT_PAUSE_S:
+                    raise DestinationError(f"{url.host} has asked with Retry-After for a pause, which has not ended")
+                await asyncio.sleep(left_s)
+            async with request(self._session, method, url, url, headers, record.value or b"") as answer:
+                if 200 <= answer.status < 300 or (method == "DELETE" and answer.status in GONE):
+                    return
+                is_limited = answer.status in BUSY or answer.status in (403, 413) or answer.status >= 500
+                if not is_limited or not (pause_s := retry_after_s(answer.headers)):
+                    raise await self._error(record, answer)
+                self._pause.until_s = max(self._pause.until_s, time.monotonic() + pause_s)
+                PAUSES[self.connector_name, self.url] = self._pause
+                why = f"{await failed(answer)} (Retry-After: {pause_s:g} s)"
+            if pause_s > SHORT_PAUSE_S:
+                break
+        raise DestinationError(why)
+
+    async def _error(self, record: Record, answer: ClientResponse) -> Exception:
+        error, status = await failed(answer), answer.status
+        if status == 405 and answer.method == "DELETE":  # the other records can be sent
+            return Bad(record, str(error))
+        if status < 400 or status in MISCONFIGURED or (status in GONE and "{key}" not in self.url):
+            return DestinationError(str(error))
+        return Bad(record, str(error)) if status < 500 and status not in BUSY and status != 404 else error
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
         for record in batch:
-            method, url = self._request(record)
+            try:
+                method, url = self._request(record)
+            except Bad as bad:
+                yield f"dead letter: {bad}"
+                continue
             yield f"{method} {url} {(record.value or b'').decode('utf-8', 'backslashreplace')}"
 
 

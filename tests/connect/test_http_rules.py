@@ -1,0 +1,303 @@
+"""The connectors for HTTP follow its rules: redirects, statuses, Retry-After, paging, headers and signatures."""
+
+import asyncio
+import hmac
+import io
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+from aiohttp import ClientSession, web
+
+from ottla.client import ConfigError
+from ottla.connect import Bad, DestinationError, Record, Waiting
+from ottla.connect.connectors.http import HttpPollSource, HttpSink, HttpSource
+from ottla.connect.connectors.http.session import PAUSES, retry_after_s
+from ottla.connect.model import Batch
+from ottla.connect.settings import configured
+from ottla.connect.tasks.source_task import SourceTask
+from ottla.connect.testing import MemoryLedger, check_sink, check_source, read_source
+from tests.client.time_limit import limited
+from tests.processes.harness import free_ports
+
+SECRETS = {"authorization": "Bearer ${env:TOKEN}", "headers": ["X-Api-Key: ${env:TOKEN}"]}
+PAGED = {"items": "items", "cursor": "next"}
+
+
+class Server:
+    """Has two origins. ``responses`` has a JSON document, or a status and headers, by path and query."""
+
+    def __init__(self) -> None:
+        self.ports = free_ports(2)
+        self.origin, self.other = (f"http://127.0.0.1:{port}" for port in self.ports)
+        self.responses: dict[str, Any] = {}
+        self.requests: list[tuple[str, str, bytes]] = []
+        self.headers: list[Any] = []
+
+    async def take(self, request: web.BaseRequest) -> web.Response:
+        self.requests.append((request.method, request.raw_path, await request.read()))
+        self.headers.append(request.headers)
+        found = self.responses.get(request.raw_path, {})
+        if isinstance(found, tuple):
+            return web.Response(status=found[0], headers=found[1], text="[1]")
+        return web.Response(body=found) if isinstance(found, bytes) else web.json_response(found)
+
+
+@pytest.fixture
+async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Server]:
+    monkeypatch.setenv("TOKEN", "s3cr3t-t0ken")
+    made = Server()
+    runner = web.ServerRunner(web.Server(made.take))
+    await runner.setup()
+    for port in made.ports:
+        await web.TCPSite(runner, "127.0.0.1", port).start()
+    yield made
+    await runner.cleanup()
+    PAUSES.clear()
+
+
+@asynccontextmanager
+async def opened(kind: Any, **settings: Any) -> AsyncIterator[Any]:
+    connector = configured(kind, settings)
+    await connector.open()
+    try:
+        yield connector
+    finally:
+        await connector.close()
+
+
+def one(key: bytes | None = b"k", value: bytes | None = b"v") -> Batch:
+    return Batch([Record("t", value, key, partition=0, offset=0)])
+
+
+@pytest.mark.parametrize("status", [301, 302, 303, 304, 401, 405, 410, 415])
+async def test_a_redirect_or_a_wrong_setting_holds_the_sink(server: Server, status: int) -> None:
+    server.responses["/in"] = status, {"Location": "/login"}
+    async with opened(HttpSink, url=f"{server.origin}/in") as sink:
+        with pytest.raises(DestinationError, match=str(status)):
+            await sink.write(one())
+    assert server.requests == [("POST", "/in", b"v")]
+
+
+async def test_a_record_follows_a_redirect_only_with_its_body_and_within_the_origin(server: Server) -> None:
+    server.responses["/in"] = 308, {"Location": "/new"}
+    async with opened(HttpSink, url=f"{server.origin}/in", **SECRETS) as sink:
+        await sink.write(one())
+        assert server.requests[-1] == ("POST", "/new", b"v")
+        assert server.headers[-1]["X-Api-Key"] == "s3cr3t-t0ken"
+        for target in (f"{server.other}/other", "/in"):
+            server.responses["/in"] = 307, {"Location": target}
+            with pytest.raises(DestinationError, match="is not followed"):
+                await sink.write(one())
+    assert {path for _, path, _ in server.requests} == {"/in", "/new"}
+
+
+async def test_a_key_is_one_path_segment(server: Server) -> None:
+    async with opened(HttpSink, url=f"{server.origin}/users/{{key}}") as sink:
+        for key in (None, b"", b".", b".."):
+            with pytest.raises(Bad):
+                await sink.write(one(key, None))
+        for key in (b"../a?b#c", b"%2e%2e", b"\xff"):
+            await sink.write(one(key, None))
+    assert [path for _, path, _ in server.requests] == ["/users/..%2Fa%3Fb%23c", "/users/%252e%252e", "/users/%FF"]
+
+
+async def test_retry_after_outlasts_a_restart_which_repeats_nothing(server: Server) -> None:
+    server.responses["/b"] = 429, {"Retry-After": "120"}
+    batch = Batch([Record("t", b"v", key, partition=0, offset=n) for n, key in enumerate((b"a", b"b"))])
+    settings = {"url": f"{server.origin}/{{key}}", "concurrency": 1}
+    for _ in range(2):
+        async with opened(HttpSink, **settings) as sink:
+            with pytest.raises(DestinationError, match="Retry-After"):
+                await sink.write(batch)
+    server.responses.clear()
+    PAUSES["", settings["url"]].until_s -= 120
+    async with opened(HttpSink, **settings) as sink:
+        await sink.write(batch)
+    assert [path for _, path, _ in server.requests] == ["/a", "/b", "/b"]
+
+
+def test_retry_after_is_a_number_or_a_date() -> None:
+    now = {"Date": "Mon, 05 Jan 2026 10:00:00 GMT"}
+    texts = ("7", "Mon, 05 Jan 2026 10:02:00 GMT", "Mon Jan  5 10:00:09 2026", "soon", "-1", "9" * 400)
+    assert [retry_after_s(now | {"Retry-After": text}) for text in texts] == [7, 120, 9, 0, 0, 86_400]
+
+
+@limited
+async def test_a_server_that_refuses_for_a_while_gets_everything(server: Server) -> None:
+    @asynccontextmanager
+    async def fault() -> AsyncIterator[None]:
+        server.responses["/in"] = 503, {}
+        yield
+        server.responses.clear()
+        server.requests.clear()
+
+    async def read() -> set[bytes]:
+        found, server.requests = {body for _, _, body in server.requests}, []
+        return found
+
+    records = [Record("t", b"a"), Record("t", None, b"k"), Record("t"), Record("t", b"b", b"k")]
+    settings = {"url": f"{server.origin}/in"}
+    found = await check_sink(lambda: configured(HttpSink, settings), records, read, every=30, fault=fault)
+    assert found == {b"a", b"", b"b"}
+
+
+async def poll(url: str, ledger: MemoryLedger | None = None, **settings: Any) -> list[bytes | None]:
+    source = configured(HttpPollSource, {"url": url, "topic": "t", "every_s": 0} | settings)
+    return [value for _, _, value in await read_source(source, ledger)]
+
+
+@pytest.mark.parametrize("end", [{"next": None}, {"next": ""}, {"next": "c"}, {"next": False}, {"next": "b"}, {}])
+@limited
+async def test_the_last_page_is_written_once_and_may_grow(server: Server, end: dict[str, Any]) -> None:
+    server.responses = {
+        "/?at=": {"items": [1, 2], "next": "b"},
+        "/?at=b": {"items": [], "next": "c"},
+        "/?at=c": {"items": [3]} | end,
+        "/?at=d": {"items": [5]},
+    }
+    url, ledger = f"{server.origin}/?at={{cursor}}", MemoryLedger()
+    assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3"]
+    server.responses["/?at=c"] = {"items": [3, 3]} | end
+    assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3", b"3"]
+    server.responses["/?at=c"] = {"items": [3, 3, 4], "next": "d"}
+    assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3", b"3", b"4", b"5"]
+
+
+@limited
+async def test_a_page_that_includes_its_cursor_repeats_no_item(server: Server) -> None:
+    a, b, c = ({"id": name, "at": at} for name, at in (("a", 1), ("b", 2), ("c", 2)))
+    server.responses = {"/?since=": [a, b], "/?since=2": [b, c]}
+    settings = {"url": f"{server.origin}/?since={{cursor}}", "topic": "t", "cursor": "-1.at", "key": "id", "every_s": 0}
+    found = await check_source(lambda: configured(HttpPollSource, settings), every=30)
+    assert [key for _, key, _ in found] == [b"a", b"b", b"c"]
+
+
+async def test_a_position_that_is_a_cursor_alone_goes_on(server: Server) -> None:
+    server.responses["/?from=2"] = [{"id": 2}, {"id": 3}]
+    server.responses["/?from=3"] = [{"id": 3}]
+    settings = {"url": f"{server.origin}/?from={{cursor}}", "topic": "t", "cursor": "-1.id", "key": "id"}
+    async with opened(HttpPollSource, **settings) as source:
+        assert [record.key async for records in source.read("", "2") for record in records] == ["3"]
+
+
+@limited
+async def test_next_urls_are_followed_and_other_origins_get_no_secrets(server: Server) -> None:
+    server.responses = {
+        "/a?key=s3cr3t-t0ken": {"items": [1], "next": "b?key=s3cr3t-t0ken"},
+        "/b?key=s3cr3t-t0ken": (302, {"Location": f"{server.other}/c"}),
+        "/c": {"items": [2], "next": "/d?at=%2F"},
+        "/d?at=%2F": {"items": [3], "next": f"{server.origin}/e?key=s3cr3t-t0ken"},
+        "/e?key=s3cr3t-t0ken": {"items": [4], "next": None},
+    }
+    ledger = MemoryLedger()
+    found = await poll(f"{server.origin}/a?key=${{env:TOKEN}}", ledger, items="items", next_url="next", **SECRETS)
+    assert found == [b"1", b"2", b"3", b"4"]
+    assert b"s3cr3t" not in b"".join(ledger.stored.values())
+    for headers in server.headers:
+        is_own = server.origin.endswith(headers["Host"])
+        assert ("Authorization" in headers, "X-Api-Key" in headers) == (is_own, is_own)
+
+
+@limited
+async def test_the_link_header_names_the_next_page(server: Server) -> None:
+    server.responses = {"/a": (200, {"Link": '</z>; rel="prev", </b?x=1,2>; rel="next last"'}), "/b?x=1,2": [2]}
+    assert await poll(f"{server.origin}/a", link_header=True) == [b"1", b"2"]
+
+
+@limited
+async def test_items_keep_their_digits_and_null_is_a_dead_letter(server: Server) -> None:
+    item = b'{"a":1234567890123456.78,"b":19.90,"c":123456789012345678901234567890,"d":0.5}'
+    server.responses["/"] = b"[%s,null]" % item
+    assert await poll(f"{server.origin}/") == [item, b"the item is null, and would be a tombstone"]
+
+
+@limited
+async def test_wrong_items_are_named(server: Server) -> None:
+    server.responses["/"] = {"data": {"orders": [1]}}
+    with pytest.raises(RuntimeError, match=r"has a list at 'data\.orders'"):
+        await poll(f"{server.origin}/", items="orders")
+
+
+async def test_the_source_waits_for_retry_after(server: Server) -> None:
+    server.responses["/"] = 429, {"Retry-After": "120"}
+    async with opened(HttpPollSource, url=f"{server.origin}/", topic="t") as source:
+        with pytest.raises(ConnectionError):
+            await anext(source.read("", None))
+    async with opened(HttpPollSource, url=f"{server.origin}/", topic="t") as source:
+        items = source.read("", None)
+        assert isinstance(await anext(items), Waiting)
+        await items.aclose()
+
+
+@asynccontextmanager
+async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryLedger]]:
+    address, ledger = f"127.0.0.1:{free_ports(1)[0]}", MemoryLedger()
+    source: Any = configured(HttpSource, {"topic": "t", "listen": address} | settings)
+    task = asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())
+
+    async def post(body: bytes, header: bytes = b"X-A: b") -> int:
+        if len(body) > 1000:
+            async with ClientSession() as client, client.post(f"http://{address}/", data=io.BytesIO(body)) as answer:
+                return answer.status
+        reader, writer = await asyncio.open_connection(*address.split(":"))
+        writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n%s\r\n\r\n%s" % (len(body), header, body))
+        status = int((await reader.readline()).split()[1])
+        writer.close()
+        await writer.wait_closed()
+        return status
+
+    try:
+        while not getattr(source, "_is_reading", False):
+            await asyncio.sleep(0.001)
+        yield post, ledger
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+@limited
+async def test_a_webhook_is_stored_whole_and_without_credentials() -> None:
+    async with webhook(headers=["Webhook-Id"]) as (post, ledger):
+        assert await post(b"x" * 1_048_570) == 413
+        headers = b"X-Author: Jos\xe9\r\nX-Api-Key: a\r\nX-Gitlab-Token: a\r\nX-Event-Key: b\r\nWebhook-Id: c"
+        assert await post(b"a", headers) == 204
+    assert [record.headers for record in ledger.records] == [
+        (("x-author", b"Jos\xe9"), ("x-event-key", b"b"), ("webhook-id", b"c"))
+    ]
+
+
+@limited
+async def test_webhooks_need_their_signature(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KEY", "k3y-k3y")
+
+    def signed(data: bytes) -> bytes:
+        return hmac.new(b"k3y-k3y", data, "sha256").hexdigest().encode()
+
+    def stripe(age_s: int) -> bytes:
+        sent = int(time.time()) - age_s
+        return b"Stripe-Signature: t=%d,v1=00,v1=%s" % (sent, signed(b"%d.a" % sent))
+
+    async with webhook(signature="github", signing_secret="${env:KEY}") as (post, ledger):
+        good = b"X-Hub-Signature-256: sha256=" + signed(b"a")
+        statuses = [await post(b"a", good), await post(b"b", good), await post(b"a"), await post(b"a", good + b"\xe9")]
+        assert (statuses, len(ledger.records)) == ([204, 401, 401, 401], 1)
+    async with webhook(signature="stripe", signing_secret="${env:KEY}") as (post, ledger):
+        statuses = [await post(b"a", stripe(0)), await post(b"b", stripe(0)), await post(b"a", stripe(1000))]
+        assert (statuses, await post(b"a"), len(ledger.records)) == ([204, 401, 401], 401, 1)
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "message"),
+    [
+        (HttpSource, {"topic": "t", "signature": "github"}, "need each other"),
+        (HttpSink, {"url": "http://{key}/"}, "choose the server"),
+        (HttpSink, {"url": "http://127.0.0.1/", "headers": ["A: b\r\nC: d"]}, "not one line"),
+        (HttpPollSource, {"topic": "t", "url": "http://127.0.0.1/", "next_url": "a", "link_header": True}, "exclude"),
+    ],
+)
+async def test_wrong_settings_are_named(kind: Any, settings: dict[str, Any], message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        await configured(kind, settings).open()
