@@ -63,6 +63,23 @@ def mosquitto() -> Iterator[str]:
             yield f"mqtt://127.0.0.1:{port}"
 
 
+AZURITE_KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
+"""The published key of the emulator's account ``devstoreaccount1``."""
+
+
+@contextmanager
+def azurite() -> Iterator[str]:
+    """Yield the endpoint of a new emulator of Azure Blob Storage. ``TESTS_AZURITE`` is its prefix for npm."""
+    command = program(str(Path(os.environ.get("TESTS_AZURITE", "/usr/local/lib"), "node_modules/.bin/azurite-blob")))
+    port = free_ports(1)[0]
+    settings = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--inMemoryPersistence", "--disableTelemetry"]
+    with (
+        tempfile.TemporaryDirectory(prefix="ottla-azurite-") as directory,
+        running([command, *settings, "--skipApiVersionCheck"], port, Path(directory)),
+    ):
+        yield f"http://127.0.0.1:{port}/devstoreaccount1"
+
+
 OPENSEARCH_MODULES = ("mapper-extras", "transport-netty4")
 """A server with only these starts in half the time."""
 

@@ -1,17 +1,26 @@
 """The connectors for objects of S3, with a server that speaks its protocol."""
 
+import asyncio
+import base64
 import gzip
-from collections.abc import Iterator
+import hmac
+import json
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from email.utils import formatdate
 from typing import Any
 
 import pytest
+from aiohttp import ClientSession, web
 
 from ottla.client import ConfigError
-from ottla.connect import Record
+from ottla.connect import Bad, DestinationError, Record
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
+from tests.connect.servers import AZURITE_KEY, azurite
+from tests.processes.harness import free_ports
 
 pytest.importorskip("obstore", reason="obstore is not installed")
 
@@ -93,6 +102,132 @@ async def test_an_object_that_exists_is_taken_as_it_is(store: Any, settings: dic
     found = {name: gzip.decompress(data) for name, data in (await objects(store)).items()}
     first, second = f"all/1970-01-02/t-0-{5:019}.jsonl.gz", f"all/1970-01-02/t-0-{9:019}.jsonl.gz"
     assert found == {first: b"0\n1\n2\n3\n", second: b"4\n5\n"}
+
+
+async def opened(settings: dict[str, Any]) -> Any:
+    sink = configured(ObjectSink, settings)
+    await sink.open()
+    return sink
+
+
+def of_days(*days: int) -> list[Record]:
+    return [Record("t", b"%d" % n, timestamp_ms=day * DAY_MS, partition=0, offset=n) for n, day in enumerate(days)]
+
+
+@limited
+async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[str, Any]) -> None:
+    named = settings | {"name": "{date}/{topic}-{partition}-{offset}"}
+    records = of_days(0, 0, 1, 0, 2, 2)
+    first, second = await opened(named), await opened(named)
+    await first.write(Batch(records[:3]))
+    assert await asyncio.gather(first.write(Batch(records[3:])), second.write(Batch(records))) == [{("t", 0): 6}] * 2
+    found = {(name[4:14], int(name[-19:])): data for name, data in (await objects(store)).items()}
+    assert found == {
+        ("1970-01-01", 0): b"0\n1\n",
+        ("1970-01-02", 2): b"2\n",
+        ("1970-01-01", 3): b"3\n",
+        ("1970-01-03", 4): b"4\n5\n",
+    }
+    for record in (Record("t", b"", timestamp_ms=2**62, offset=9), Record("..", b"", offset=9)):
+        with pytest.raises(Bad):
+            await first.write(Batch([record]))
+
+
+@pytest.mark.slow
+@limited
+async def test_a_store_that_refuses_for_a_while_gets_each_day_once(store: Any, settings: dict[str, Any]) -> None:
+    @asynccontextmanager
+    async def fault() -> AsyncIterator[None]:
+        store.delete_bucket(Bucket="archive")
+        yield
+        store.create_bucket(Bucket="archive")
+
+    async def read() -> list[tuple[str, bytes]]:
+        return sorted((name[12:14], line) for name, data in (await objects(store)).items() for line in data.split())
+
+    named = settings | {"name": "{date}/{topic}-{partition}-{offset}"}
+    found = await check_sink(lambda: configured(ObjectSink, named), of_days(0, 1, 1, 2), read, every=40, fault=fault)
+    assert found == [("01", b"0"), ("02", b"1"), ("02", b"2"), ("03", b"3")]
+
+
+async def test_records_without_key_or_value_have_a_line(store: Any, settings: dict[str, Any]) -> None:
+    pairs = [(None, None), (b"k", b'{"a":\n19.90}'), (b"\xff", b"a\nb"), (b"", b"\xff")]
+    records = [Record("t", value, key, timestamp_ms=7, offset=n) for n, (key, value) in enumerate(pairs)]
+    await (await opened(settings)).write(Batch(records[:2]))
+    assert list((await objects(store)).values()) == [b'\n{"a":19.90}\n']
+    await (await opened(settings | {"format": "records"})).write(Batch(records))
+    (data,) = (await objects(store)).values()
+    assert data.splitlines() == [
+        b'{"offset":0,"timestamp_ms":7,"key":null,"value":null}',
+        b'{"offset":1,"timestamp_ms":7,"key":"k","value":{"a":19.90}}',
+        b'{"offset":2,"timestamp_ms":7,"key_base64":"/w==","value_text":"a\\nb"}',
+        b'{"offset":3,"timestamp_ms":7,"key":"","value_base64":"/w=="}',
+    ]
+
+
+async def create_container(endpoint: str) -> None:
+    headers = {"x-ms-date": formatdate(usegmt=True), "x-ms-version": "2021-08-06"}
+    lines = ["PUT", *[""] * 11, *(f"{name}:{value}" for name, value in headers.items())]
+    lines += ["/devstoreaccount1/devstoreaccount1/archive", "restype:container"]
+    signature = hmac.digest(base64.b64decode(AZURITE_KEY), "\n".join(lines).encode(), "sha256")
+    headers["Authorization"] = f"SharedKey devstoreaccount1:{base64.b64encode(signature).decode()}"
+    async with (
+        ClientSession(headers=headers, skip_auto_headers=["Content-Type"]) as client,
+        client.put(f"{endpoint}/archive?restype=container") as answer,
+    ):
+        assert answer.status == 201
+
+
+@pytest.mark.real_system
+async def test_azure_gets_each_record_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    import obstore
+
+    monkeypatch.setenv("KEY", AZURITE_KEY)
+    records = of_days(0, 0, 0, 0)
+    with azurite() as address:
+        given = {"url": "az://devstoreaccount1/archive/all", "credentials": "account_key=${env:KEY}"}
+        first = await opened(given | {"endpoint": address})
+        with pytest.raises(DestinationError):
+            await first.write(Batch(records))
+        await create_container(address)
+        assert await first.write(Batch(records[:3])) == {("t", 0): 3}
+        given = {"url": "az://archive/all", "credentials": "account_name=devstoreaccount1 account_key=${env:KEY}"}
+        second = await opened(given | {"endpoint": address})
+        assert await second.write(Batch(records)) == {("t", 0): 4}
+        names = [each["path"] for each in await obstore.list(first._store).collect_async()]
+        found = [bytes(await (await obstore.get_async(first._store, name)).bytes_async()) for name in names]
+    assert found == [b"0\n1\n2\n", b"3\n"]
+
+
+@limited
+async def test_google_takes_the_json_of_a_service_account(monkeypatch: pytest.MonkeyPatch) -> None:
+    from cryptography.hazmat.primitives import serialization
+    from cryptography.hazmat.primitives.asymmetric import rsa
+
+    requests = []
+
+    async def take(request: web.BaseRequest) -> web.Response:
+        requests.append((request.headers, await request.read()))
+        return web.Response(headers={"ETag": '"1"'})
+
+    port = free_ports(1)[0]
+    address = f"http://127.0.0.1:{port}"
+    pem = rsa.generate_private_key(65537, 2048).private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    account = {"private_key": pem.decode(), "private_key_id": "1", "client_email": "a@example.invalid"}
+    monkeypatch.setenv("KEY", json.dumps(account | {"gcs_base_url": address}, indent=2))
+    runner = web.ServerRunner(web.Server(take))
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", port).start()
+    try:
+        given = {"url": "gs://archive", "endpoint": address, "credentials": "service_account_key=${env:KEY}"}
+        await (await opened(given)).write(Batch(of_days(0)))
+    finally:
+        await runner.cleanup()
+    ((headers, body),) = requests
+    assert (headers["x-goog-if-generation-match"], headers["x-goog-meta-ottla-end"], body) == ("0", "1", b"0\n")
+    assert headers["Authorization"].startswith("Bearer ey")
 
 
 @pytest.mark.parametrize(

@@ -1,23 +1,33 @@
 """The sink for object stores, exactly once."""
 
+import base64
 import gzip
-from collections.abc import Iterable, Mapping
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from typing import Any, Literal
 from urllib.parse import quote
 
+import msgspec
 import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError
 
 from ottla.client import ConfigError
 
 from ...connector import Sink
-from ...model import Batch, DestinationError
+from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...secrets import Secret
 from ..rows import line_of
 from .store import connected
 
 END = "ottla-end"
 """The metadata of an object has the offset after its last record under this name."""
+AZURE_END = "ottla_end"
+"""Azure takes only C# identifiers as names of metadata."""
+DAY_MS = 86_400_000
+TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
+"""The years 1 to 9999."""
+NAME_BYTES_MAX = 1024
 Place = tuple[str, int]
 
 
@@ -31,7 +41,9 @@ class ObjectSink(Sink):
     url: str
     """Such as ``s3://bucket/folder``, ``gs://bucket`` or ``az://account/container``."""
     name: str = "{topic}/{partition}/{offset}.jsonl"
-    """The name of an object. ``{date}`` is the day of its first record in UTC. With ``.gz`` at the end it is packed."""
+    """The name of an object. ``{date}`` is the day of all its records in UTC. With ``.gz`` at the end it is packed."""
+    format: Literal["values", "records"] = "values"
+    """A line is a record's value, or a JSON object with its offset, timestamp, key and value."""
     every_s: float = 60.0
     """An object ends so many seconds after its first record was read."""
     records: int = 100_000
@@ -43,7 +55,7 @@ class ObjectSink(Sink):
     cloud_login: bool = False
     """Use the login that the cloud gives this machine."""
     endpoint: str = ""
-    """The address of a server that speaks S3, such as ``https://storage.example.com``."""
+    """The address of another server than the cloud's, such as ``https://storage.example.com``."""
     region: str = ""
     """The region of the bucket."""
 
@@ -57,23 +69,58 @@ class ObjectSink(Sink):
                 raise ConfigError(f"name needs {part}, so that no two objects have the same one.")
         self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000
+        self._end_name = AZURE_END if self.url.lower().startswith("az:") else END
         self._ends: dict[Place, int] = {}
 
     async def write(self, batch: Batch) -> Mapping[Place, int]:
         """See Sink.write."""
         written: dict[Place, int] = {}
-        for topic, partition, offsets, times_ms, _, values, _ in batch.columns:
+        prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
+        for (topic, partition, offsets, times_ms, *_), lines in prepared:
             place = topic, partition
-            lines = [value or b"" for value in values]
-            if b"\n" in b"".join(lines):
-                lines = [line_of(record)[:-1] for record in batch if (record.topic, record.partition or 0) == place]
-            while max(offsets) >= (end := self._ends.get(place, 0)):
-                left = [index for index, offset in enumerate(offsets) if offset >= end]
-                name = self._name(topic, partition, offsets[left[0]], times_ms[left[0]])
-                data = b"\n".join([lines[index] for index in left]) + b"\n"
-                self._ends[place] = await self._put(name, data, offsets[left[-1]] + 1)
+            while (begin := bisect_left(offsets, self._ends.get(place, 0))) < len(offsets):
+                end = self._end_of_day(offsets, times_ms, begin)
+                name = self._name(topic, partition, offsets[begin], times_ms[begin])
+                self._ends[place] = await self._put(name, b"\n".join(lines[begin:end]) + b"\n", offsets[end - 1] + 1)
             written[place] = self._ends[place]
         return written
+
+    def _lines(self, batch: Batch, columns: Columns) -> list[bytes]:
+        """Return the lines of one partition. Raises Bad for a record that has no line, or whose object has no name."""
+        place, times_ms = (columns.topic, columns.partition), columns[3]
+        records = (record for record in batch if (record.topic, record.partition or 0) == place)
+        if "{date}" in self.name and not (min(times_ms) in TIMES_MS and max(times_ms) in TIMES_MS):
+            record = next(record for record in records if (record.timestamp_ms or 0) not in TIMES_MS)
+            raise Bad(record, f"the timestamp {record.timestamp_ms} has no date")
+        name = self._name(*place, 0, 0)
+        if columns.topic in ("", ".", "..") or len(name.encode()) > NAME_BYTES_MAX:
+            raise Bad(next(records), f"the topic {columns.topic!r:.100} makes no valid name of an object")
+        if self.format == "values":
+            lines = [value or b"" for value in columns.values]
+            if b"\n" not in b"".join(lines):
+                return lines
+        return [self._line(record) for record in records]
+
+    def _line(self, record: Record) -> bytes:
+        if self.format == "values":
+            return line_of(record)[:-1]
+        fields = {"offset": record.offset, "timestamp_ms": record.timestamp_ms} | _text("key", record.key)
+        if record.value is None:
+            return msgspec.json.encode(fields | {"value": None})
+        try:
+            fields["value"] = msgspec.Raw(msgspec.json.format(record.value.decode(), indent=-1))
+        except (UnicodeDecodeError, msgspec.DecodeError):
+            fields |= _text("value_text", record.value)
+        return msgspec.json.encode(fields)
+
+    def _end_of_day(self, offsets: Sequence[int], times_ms: Sequence[int], begin: int) -> int:
+        """Return the index after the object that starts at ``begin``. Records of one offset stay together."""
+        if "{date}" in self.name:
+            day = times_ms[begin] // DAY_MS
+            for index in range(begin + 1, len(offsets)):
+                if times_ms[index] // DAY_MS != day and offsets[index] != offsets[index - 1]:
+                    return index
+        return len(offsets)
 
     async def _put(self, name: str, data: bytes, end: int) -> int:
         """Write an object. Returns the offset after its last record, or after that of the object that exists."""
@@ -82,27 +129,38 @@ class ObjectSink(Sink):
                 self._store,
                 name,
                 gzip.compress(data, mtime=0) if name.endswith(".gz") else data,
-                attributes={"Content-Type": "application/x-ndjson", END: str(end)},
+                attributes={"Content-Type": "application/x-ndjson", self._end_name: str(end)},
                 mode="create",
                 use_multipart=False,
             )
         except AlreadyExistsError:  # written before a crash, or by a process that had this partition
-            found = await obstore.get_async(self._store, name, options={"head": True})
-            known = found.attributes.get(END)
-            if known is None:
-                raise DestinationError(f"{name} is the object of another program") from None
-            return int(known)
-        except BaseError as error:  # a store never refuses an object for one of its lines
+            return await self._end_of(name)
+        except (
+            BaseError,
+            FileNotFoundError,
+            ValueError,
+        ) as error:  # a store never refuses an object for one of its lines
             raise DestinationError(f"{name} cannot be written: {error}") from error
         return end
+
+    async def _end_of(self, name: str) -> int:
+        try:
+            found = await obstore.get_async(self._store, name, options={"head": True})
+        except (BaseError, FileNotFoundError) as error:  # S3 also reports a conflict with a write that then fails
+            raise DestinationError(f"{name} exists, and cannot be read: {error}") from error
+        known = found.attributes.get(self._end_name, "")
+        if not known.isdecimal():
+            raise DestinationError(f"{name} is the object of another program")
+        return int(known)
 
     def _name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
         values = {
             "{topic}": quote(topic, safe=""),
             "{partition}": str(partition),
             "{offset}": f"{offset:019}",
-            "{date}": datetime.fromtimestamp(time_ms / 1000, UTC).date().isoformat(),
         }
+        if "{date}" in self.name:
+            values["{date}"] = datetime.fromtimestamp(time_ms // 1000, UTC).date().isoformat()
         name = self.name
         for part, value in values.items():
             name = name.replace(part, value)
@@ -112,4 +170,12 @@ class ObjectSink(Sink):
         """See Sink.describe."""
         for record in batch:
             name = self._name(record.topic, record.partition or 0, record.offset or 0, record.timestamp_ms or 0)
-            yield f"{name} {line_of(record).decode('utf-8', 'backslashreplace').rstrip()}"
+            yield f"{name} {self._line(record).decode('utf-8', 'backslashreplace').rstrip()}"
+
+
+def _text(name: str, data: bytes | None) -> dict[str, Any]:
+    """Return the field for a key or value: its text, or Base64 if it is not UTF-8."""
+    try:
+        return {name: None if data is None else data.decode()}
+    except UnicodeDecodeError:
+        return {f"{name.removesuffix('_text')}_base64": base64.b64encode(data or b"").decode()}

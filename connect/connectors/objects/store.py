@@ -1,5 +1,7 @@
 """Connects to an object store. Nothing asks a cloud's metadata service unless the configuration says so."""
 
+import json
+import re
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,7 +20,12 @@ LOGINS: dict[str, list[tuple[str, ...]]] = {
 """By kind of URL: groups of credentials, of which one is needed. Without them the library asks the machine's cloud."""
 ANONYMOUS = "skip_signature"
 """``true`` reads and writes what is open to everybody."""
-EXAMPLE = 'credentials = "access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}"'
+EXAMPLES = {
+    "s3": 'credentials = "access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}"',
+    "gs": 'credentials = "service_account_key=${env:KEY_JSON}"',
+    "az": 'credentials = "account_key=${env:KEY}"',
+}
+PAIR = re.compile(r"([^\s=]+)=(\S*)\s*")
 
 
 def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_cloud_login: bool) -> ObjectStore:
@@ -26,19 +33,19 @@ def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_c
     kind = urlsplit(url).scheme
     if kind not in LOGINS:
         raise ConfigError(f"url begins with {kind or 'nothing'}.", hint=f"It begins with {', '.join(LOGINS)} and ://.")
-    given: dict[str, Any] = {}
-    for part in credentials.reveal().split():
-        name, equals, value = part.partition("=")
-        if not equals:
-            raise ConfigError("credentials are no list of NAME=VALUE.", hint=f"Write {EXAMPLE}")
-        given[name.lower().removeprefix("aws_").removeprefix("google_").removeprefix("azure_storage_")] = value
+    given = _parsed(credentials.reveal(), EXAMPLES[kind])
     is_complete = any(all(given.get(name) for name in names) for names in LOGINS[kind])
     if not is_cloud_login and not is_complete and given.get(ANONYMOUS) != "true":
         raise ConfigError(
             f"credentials need {', or '.join(' and '.join(names) for names in LOGINS[kind])}.",
-            hint=f"Write {EXAMPLE}, or cloud_login = true on a machine of the cloud.",
+            hint=f"Write {EXAMPLES[kind]}, or cloud_login = true on a machine of the cloud.",
         )
-    given |= {name: value for name, value in (("endpoint", endpoint), ("region", region)) if value}
+    if kind == "az":
+        url, given["account_name"] = _container_and_account(url, given.get("account_name"))
+    if endpoint:
+        given["base_url" if kind == "gs" else "endpoint"] = endpoint
+    if region and kind == "s3":
+        given["region"] = region
     try:
         return from_url(
             url,
@@ -47,4 +54,33 @@ def connected(url: str, credentials: Secret, endpoint: str, region: str, *, is_c
             **given,
         )
     except (BaseError, TypeError, ValueError) as error:  # its message may have a value
-        raise ConfigError(f"the store refuses its settings: {type(error).__name__}.", hint=f"Write {EXAMPLE}") from None
+        hint = f"Write {EXAMPLES[kind]}"
+        raise ConfigError(f"the store refuses its settings: {type(error).__name__}.", hint=hint) from None
+
+
+def _parsed(text: str, example: str) -> dict[str, Any]:
+    """Return credentials by name. Spaces separate them, except within a value that is a JSON object."""
+    given: dict[str, Any] = {}
+    problem = ConfigError("credentials are no list of NAME=VALUE.", hint=f"Write {example}")
+    while text := text.strip():
+        if (pair := PAIR.match(text)) is None:
+            raise problem
+        begin, end = pair.span(2)
+        if pair[2].startswith("{"):
+            try:
+                _, end = json.JSONDecoder().raw_decode(text, begin)
+            except ValueError:
+                raise problem from None
+        name = pair[1].lower().removeprefix("aws_").removeprefix("google_").removeprefix("azure_storage_")
+        given[name], text = text[begin:end], text[end:]
+    return given
+
+
+def _container_and_account(url: str, account: str | None) -> tuple[str, str]:
+    """Return a URL that begins with the container, as the library needs it, and the account. Raises ConfigError."""
+    first, _, rest = url.partition("://")[2].partition("/")
+    if account and (account != first or not rest):
+        return url, account
+    if not rest:
+        raise ConfigError("url names no container.", hint="Write az://account/container.")
+    return f"az://{rest}", first
