@@ -41,6 +41,8 @@ class Source(Connector):
     """The topics that Connect itself uses. A source that derives names of topics must leave these out."""
     uses_schema = False
     """The setting ``use_schema``. A schema gives a field that a value lacks its default."""
+    sample_notes = cast("Sequence[str]", ())
+    """Lines that `ottla connect try` shows above the records, such as what ``sample`` has guessed."""
 
     async def units(self) -> Iterable[Any]:
         """Return what can be read side by side, such as files or tables. Asked again and again."""

@@ -40,7 +40,8 @@ async def _previewed(connector: Configured, servers: str, count: int) -> list[st
         if isinstance(made, Source):
             async with AsyncExitStack() as stack:
                 client = await stack.enter_async_context(connect(servers)) if connector.use_schema else None
-                return await _of_source(made, transform, None if client is None else SchemaForm(client).written, count)
+                found = await _of_source(made, transform, None if client is None else SchemaForm(client).written, count)
+                return [*(f"# {note}" for note in made.sample_notes), *found]
         assert isinstance(made, Sink)
         batch = await _first(connector.topics, servers, count)
         batch = Batch(each for record in batch for each in transform(record))

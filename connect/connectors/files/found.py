@@ -1,70 +1,269 @@
-"""Finds files, and knows them again after they were renamed, cut or replaced."""
+"""Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced."""
 
+import gzip
 import hashlib
+import logging
 import os
-from collections.abc import Iterable
+import re
+import shutil
+import tempfile
+import threading
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from glob import glob
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
-HEAD_BYTES = 256
+from .text import CHUNK_BYTES, Unreadable
+
+HEAD_BYTES, TAIL_BYTES = 256, 4096
+VERIFIED_BYTES = 8 << 20
+"""Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
+FORMER_MAX = 4
+"""A position keeps so many positions of earlier contents of its inode, from which their copies go on."""
+GZIP = b"\x1f\x8b"
+OTHER_ARCHIVES = (b"PK\x03\x04", b"BZh9", b"\xfd7zX", b"\x28\xb5\x2f\xfd", b"\xd0\xcf\x11\xe0")
+"""The magic numbers of ZIP and new workbooks, bzip2, xz, zstd and old workbooks."""
+NUMBER = r"[._-]\d[\d._T:-]*"
+ROTATED = re.compile(rf"(.+?)(?:{NUMBER}|\.old)?(?:\.gz)?", re.DOTALL)
+NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
+
+log = logging.getLogger("ottla.connect")
+
+Stored = dict[str, Any]
+"""A position: a Mark, the inode (``file``), the name before rotation (``path``), and the state of the format."""
 
 
 class Mark(NamedTuple):
-    """A place in a file, with a digest of the file's first bytes before it."""
+    """An offset in a file, with digests of the bytes before it. Positions of version 0.1 have only ``head``."""
 
     byte: int
     head: str
+    tail: str | None = None
+    crc: int | None = None
+
+    @classmethod
+    def of(cls, position: Stored) -> "Mark":
+        """Return the mark of a position."""
+        return cls(position["byte"], position["head"], position.get("tail"), position.get("crc"))
 
     @classmethod
     def at(cls, file: BinaryIO, byte: int) -> "Mark":
-        """Return the mark of a place."""
-        file.seek(0)
-        return cls(byte, hashlib.blake2b(file.read(min(byte, HEAD_BYTES)), digest_size=8).hexdigest())
+        """Return the mark of an offset, without a checksum."""
+        tail = min(byte, TAIL_BYTES)
+        return cls(byte, _digest(file, 0, min(byte, HEAD_BYTES)), _digest(file, byte - tail, tail))
 
-    def fits(self, file: BinaryIO) -> bool:
-        """Return whether the file still has the same first bytes, and reaches to the place."""
-        return os.fstat(file.fileno()).st_size >= self.byte and Mark.at(file, self.byte) == self
+    def moved(self, file: BinaryIO, byte: int) -> "Mark":
+        """Return the mark of a later offset."""
+        begin, crc = (0, 0) if self.crc is None else (self.byte, self.crc)
+        return Mark.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
+
+    def fits(self, file: BinaryIO, verified_bytes: int = VERIFIED_BYTES) -> bool:
+        """Return whether the file has the same bytes before the offset."""
+        if size_of(file) < self.byte:
+            return False
+        now = Mark.at(file, self.byte)
+        if now.head != self.head or self.tail not in (None, now.tail):
+            return False
+        return self.crc is None or self.byte > verified_bytes or _checksum(file, 0, self.byte, 0) == self.crc
+
+
+def _digest(file: BinaryIO, begin: int, count: int) -> str:
+    return hashlib.blake2b(os.pread(file.fileno(), count, begin), digest_size=8).hexdigest()
+
+
+def _checksum(file: BinaryIO, begin: int, end: int, crc: int) -> int:
+    for byte in range(begin, end, CHUNK_BYTES):
+        crc = zlib.crc32(os.pread(file.fileno(), min(CHUNK_BYTES, end - byte), byte), crc)
+    return crc
+
+
+def size_of(file: BinaryIO) -> int:
+    """Return the size of an open file."""
+    return os.fstat(file.fileno()).st_size
+
+
+def identity_of(stat: os.stat_result) -> str:
+    """Return the unit of a file, which a new name does not change."""
+    return f"{stat.st_dev}-{stat.st_ino}"
+
+
+@contextmanager
+def content_of(file: BinaryIO) -> Iterator[BinaryIO]:
+    """Yield a file, or a temporary one with its content if it is in gzip format. Raises Unreadable."""
+    magic = os.pread(file.fileno(), 4, 0)
+    if magic.startswith(OTHER_ARCHIVES):
+        raise Unreadable("it is a workbook, or compressed with another format than gzip. Save it as text")
+    if not magic.startswith(GZIP):
+        yield file
+        return
+    with tempfile.TemporaryFile() as plain:
+        try:
+            with gzip.GzipFile(fileobj=file) as packed:
+                shutil.copyfileobj(packed, plain)
+        except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+            raise Unreadable(f"its gzip data is incomplete or damaged: {error}") from error
+        plain.flush()
+        yield plain
+
+
+def unrotated(path: str) -> str:
+    """Return ``app.log`` for ``app.log.1``, ``app.log-20260101`` and ``app.log.2.gz``."""
+    directory, name = os.path.split(path)
+    found = ROTATED.fullmatch(name)
+    return os.path.join(directory, found[1]) if found else path
+
+
+def _origins(path: str) -> set[str]:
+    """Return the names of which this one may be a rotation. They include ``app.log`` for ``app-1.log``."""
+    directory, name = os.path.split(path.removesuffix(".gz"))
+    names = {name, *(name[: each.start()] for each in re.finditer(rf"(?=(?:{NUMBER}|\.old)$)", name))}
+    if NUMBERED.fullmatch(name):
+        stem, suffix = os.path.splitext(name)
+        names |= {stem[: each.start()] + suffix for each in re.finditer(rf"(?={NUMBER}$)", stem)}
+    return {os.path.join(directory, each) for each in names if each} - {path}
+
+
+def _has(path: str, mark: Mark) -> bool:
+    with suppress(OSError, Unreadable), open(path, "rb", buffering=0) as file, content_of(file) as content:
+        return mark.fits(content)
+    return False
+
+
+def _listed(directory: str) -> dict[str, os.stat_result]:
+    found = {}
+    with suppress(OSError), os.scandir(directory) as entries:
+        for entry in entries:
+            with suppress(OSError):
+                if entry.is_file():
+                    found[entry.path] = entry.stat()
+    return found
+
+
+class Pending(Exception):
+    """Another unit is still reading the content of this file."""
+
+
+class Duplicate(Exception):
+    """The file is a copy of the beginning of another one, which is read instead."""
 
 
 class Finder:
-    """Returns files by their identity, which a new name does not change."""
+    """Lists the files of a source, and knows the positions of all of them. Its methods run in several threads."""
 
     def __init__(self, patterns: Iterable[str]) -> None:
         self._patterns = list(patterns)
-        self._paths: dict[str, Path] = {}
+        self._paths: dict[str, str] = {}
+        self._matched: set[str] = set()
+        self._positions: dict[str, Stored] = {}
+        self._old: list[Stored] = []  # those of version 0.1, which do not name their file
+        self._reading: set[str] = set()  # the units whose last position the task may not have yet
+        self._compared: dict[str, tuple[int, int]] = {}  # unrelated files, with their size and time
+        self._lock = threading.Lock()
+
+    def restore(self, positions: Iterable[Any]) -> None:
+        """Take the stored positions."""
+        for position in positions:
+            if isinstance(position, dict) and "file" in position:
+                self._positions[position["file"]] = position
+            elif isinstance(position, dict) and "head" in position:
+                self._old.append(position)
+
+    def note(self, unit: str, position: Stored | None, *, is_reading: bool) -> None:
+        """Record how far a unit was read."""
+        with self._lock:
+            if position is not None and "file" in position:
+                self._positions[unit] = position
+            (self._reading.add if is_reading else self._reading.discard)(unit)
+
+    def _known(self) -> list[Stored]:
+        with self._lock:
+            return [each for last in self._positions.values() for each in (last, *last.get("former", ()))]
 
     def look(self) -> list[str]:
-        """Return the identities of all files that match the patterns."""
-        found: dict[str, Path] = {}
+        """Return the units: the files that match the patterns, and the rotations of files that were read."""
+        matched = {}
         for pattern in self._patterns:
             for name in sorted(glob(pattern, recursive=True)):
-                path = Path(name)
-                if path.is_file():
-                    found[_identity(path.stat())] = path
-        self._paths.update(found)
+                with suppress(OSError):
+                    if os.path.isfile(name):
+                        matched[identity_of(os.stat(name))] = os.path.abspath(name)
+        self._matched = set(matched.values())
+        self._paths = {**dict(self._rotations()), **matched}
         return list(self._paths)
 
-    def path(self, identity: str) -> Path | None:
-        """Return where a file is now: under its name, or under another one in the same directory."""
-        path = self._paths.get(identity)
-        if path is None:
-            return None
-        try:
-            if _identity(path.stat()) == identity:
-                return path
-        except OSError:
-            pass
-        try:
-            for entry in os.scandir(path.parent):
-                if entry.is_file() and _identity(entry.stat()) == identity:
-                    self._paths[identity] = Path(entry.path)
-                    return Path(entry.path)
-        except OSError:
-            pass
-        del self._paths[identity]
+    def _rotations(self) -> Iterator[tuple[str, str]]:
+        by_name: dict[str, list[Stored]] = {}
+        for position in self._known():
+            by_name.setdefault(position["path"], []).append(position)
+        for directory in {os.path.dirname(name) for name in by_name}:
+            for path, stat in sorted(_listed(directory).items(), key=lambda item: item[1].st_mtime_ns):
+                if path not in self._matched and self._is_rotation(path, stat, by_name):
+                    yield identity_of(stat), path
+
+    def _is_rotation(self, path: str, stat: os.stat_result, by_name: dict[str, list[Stored]]) -> bool:
+        unit, version = identity_of(stat), (stat.st_size, stat.st_mtime_ns)
+        related = [each for name in _origins(path) for each in by_name.get(name, ())]
+        if any(each["path"] == unrotated(path) and each["modified"] <= stat.st_mtime_ns for each in related):
+            return True  # also a generation that was written and rotated while the source was stopped
+        if unit in self._positions:
+            if self._paths.get(unit) == path:
+                return True
+            related.append(self._positions[unit])
+        if not related or self._compared.get(path) == version:
+            return False
+        if any(each["byte"] and _has(path, Mark.of(each)) for each in related):
+            return True
+        self._compared[path] = version
+        return False
+
+    def path(self, unit: str) -> Path | None:
+        """Return the name that a file had at the last ``look``."""
+        path = self._paths.get(unit)
+        return None if path is None else Path(path)
+
+    def origin(self, path: str) -> str:
+        """Return the name under which a new file was written."""
+        return path if path in self._matched else unrotated(path)
+
+    def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> Stored | None:
+        """Return the position of the file that this one replaces or is a copy of. Raises Pending and Duplicate."""
+        origins, known = _origins(path), self._known()
+        whole = Mark.at(file, size_of(file))
+        others = {self._paths.get(each["file"]) for each in known if each["path"] in origins} if origins else set()
+        if origins:
+            for other in sorted((origins & self._matched) | {each for each in others if each and each != path}):
+                if (other in origins or not other.endswith(".gz")) and _has(other, whole):
+                    raise Duplicate(other)
+        known = self._known()  # the original may have been truncated meanwhile
+        candidates = [each for each in known if each["path"] in origins]
+        if same := [each for each in known if each["path"] == path]:
+            candidates.append(max(same, key=lambda each: each["time"]))
+        with self._lock:
+            reading, positions = self._reading - {unit}, dict(self._positions)
+        if any(self._paths.get(other) in origins for other in reading - positions.keys()):
+            raise Pending
+        for each in sorted(candidates, key=lambda each: -each["byte"]):
+            mark = Mark.of(each)
+            if mark.byte and mark.fits(file, mark.byte) and not self._is_elsewhere(each, path):
+                if each["file"] in reading and positions[each["file"]] is each:
+                    raise Pending
+                return each
+        if is_packed:  # version 0.1 has read the file before it was compressed
+            old = [each for each in self._old if "columns" not in each or each["byte"] == whole.byte]
+            return max((each for each in old if Mark.of(each).fits(file)), key=lambda each: each["byte"], default=None)
         return None
 
+    def _is_elsewhere(self, position: Stored, path: str) -> bool:
+        """Return whether another file continues a position, so that this one only begins with the same bytes."""
+        if position["path"] == path:
+            others = [name for name in _listed(os.path.dirname(path)) if path in _origins(name)]
+        else:
+            others = [position["path"]] if self._paths.get(position["file"]) == position["path"] else []
+        return any(_has(other, Mark.of(position)) for other in others)
 
-def _identity(stat: os.stat_result) -> str:
-    return f"{stat.st_dev}-{stat.st_ino}"
+    def is_rewritten(self, path: str, file: BinaryIO) -> bool:
+        """Return whether a file may become a longer copy of the one that had its name."""
+        size, head = size_of(file), Mark.at(file, HEAD_BYTES).head
+        return any(each["path"] == path and each["byte"] > size and each["head"] == head for each in self._known())

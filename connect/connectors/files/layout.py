@@ -2,14 +2,18 @@
 
 import csv
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import NamedTuple
+
+from .text import Unreadable
 
 SEPARATORS = ",;\t|"
 SAMPLE_LINES = 200
-DECIMAL_COMMA = re.compile(r"[+-]?\d+,\d+")
+TITLE_ROWS_MAX = 10
+DECIMAL_COMMA = re.compile(r"[+-]?(\d+|[1-9]\d{0,2}([. \u00a0\u202f]\d{3})+)(,\d+)?([eE][+-]?\d+)?")
+NUMBER = re.compile(r"\s*[+-]?\d[\d.,:/T -]*\s*")
+"""A number, a date or a time."""
 SEP_LINE = re.compile(r"sep=(.)\s*", re.IGNORECASE)
 """The first line of some files for Excel."""
 
@@ -30,52 +34,128 @@ class Layout(NamedTuple):
             if any(cells[len(self.columns) :]):
                 raise ValueError(f"the row has {len(cells)} cells, but there are {len(self.columns)} columns")
             cells = cells[: len(self.columns)]
-        if self.separator != ",":
-            cells = [cell.replace(",", ".") if DECIMAL_COMMA.fullmatch(cell) else cell for cell in cells]
         cells += [""] * (len(self.columns) - len(cells))
         return dict(zip(self.columns, cells, strict=True))
 
 
-def find_layout(sample: Iterable[str]) -> tuple[Layout, int] | None:
-    """Return the layout of a table from its first lines, and the number of lines up to the column names.
+def with_decimal_point(cell: str) -> str:
+    """Return ``1250.50`` for ``1.250,50``. Raises ValueError for text that is no such number."""
+    number = cell.strip()
+    if number and not DECIMAL_COMMA.fullmatch(number):
+        raise ValueError(f"{cell[:40]!r} is not a number with a decimal comma")
+    return re.sub(r"[.\s]", "", number).replace(",", ".")
 
-    The separator is the one that divides most rows into equally many cells. A title above the column names has fewer
-    cells than they, or only one that is not empty. Returns None if there is no row yet.
+
+class Dialect(NamedTuple):
+    """The settings for tables. See FileSource."""
+
+    separator: str
+    header_line: int | None
+    columns: list[str]
+    trim: bool
+
+
+class Row(NamedTuple):
+    """A row of the sample. ``end`` is the number of lines up to its end."""
+
+    end: int
+    cells: list[str]
+
+    @property
+    def filled(self) -> int:
+        """The number of cells that are not empty."""
+        return sum(map(bool, self.cells))
+
+
+def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[Layout, int] | None:
+    """Return the layout of a table from its first lines, and the number of lines before its data.
+
+    Returns None if there is no data yet. Raises Unreadable if the lines allow several layouts.
     """
-    lines = [line for _, line in zip(range(SAMPLE_LINES), sample, strict=False)]
-    told = SEP_LINE.fullmatch(lines[0]) if lines else None
-    best: tuple[tuple[int, int], str, int] | None = None
-    for separator in told[1] if told else SEPARATORS:
-        widths = Counter(len(cells) for _, cells in _rows(lines, separator) if any(cells))
-        if widths:
-            width, count = max(widths.items(), key=lambda item: (item[1] * (item[0] > 1), item[0]))
-            score = (count if width > 1 else 0, width)
-            if best is None or score > best[0]:
-                best = score, separator, width
-    if best is None:
+    skipped = max((dialect.header_line or 0) - 1, 0)
+    lines = list(islice(sample, skipped, skipped + SAMPLE_LINES))
+    separators = dialect.separator or SEPARATORS
+    if lines and not skipped and (declared := SEP_LINE.fullmatch(lines[0])):
+        separators, lines, skipped = dialect.separator or declared[1], lines[1:], 1
+    tables = {each: _rows(lines, each, dialect.trim) for each in separators}
+    has_header = bool(dialect.header_line) or (dialect.header_line is None and not dialect.columns)
+    if not has_header:
+        tables = {each: [Row(0, dialect.columns), *rows] for each, rows in tables.items()}
+    tables = {each: rows for each, rows in tables.items() if rows}
+    if all(len(rows) < 2 for rows in tables.values()):
         return None
-    _, separator, width = best
-    for end, cells in _rows(lines, separator):
-        if len(cells) == width and sum(map(bool, cells)) >= min(width, 2) and not (told and end == 1):
-            return Layout(separator, _names(cells)), end
-    return None
+    is_guess = has_header and dialect.header_line is None
+    if is_guess:
+        tables = {each: rows[_title_rows(rows) :] for each, rows in tables.items()}
+    separator = _separator(tables)
+    header, *rows = tables[separator]
+    if is_guess:
+        _check_header(header, rows, skipped)
+    return Layout(separator, dialect.columns or _names(header.cells)), skipped + header.end
 
 
-def _rows(lines: list[str], separator: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the rows of the sample, each with the number of lines up to its end."""
-    read = 0
+def _title_rows(rows: list[Row]) -> int:
+    """Return the number of rows of a title: single cells, above names of which one heads a column of numbers."""
+    for count, row in enumerate(rows[:TITLE_ROWS_MAX]):
+        if row.filled > 1 or (row.filled and not row.cells[0]):
+            below = [each.cells for each in rows[count + 1 :] if each.filled]
+            if row.filled < len(row.cells) or any(map(NUMBER.fullmatch, row.cells)):
+                return 0
+            columns = ([cells[at] for cells in below if at < len(cells) and cells[at]] for at in range(row.filled))
+            return count if any(column and all(map(NUMBER.fullmatch, column)) for column in columns) else 0
+    return 0
 
-    def counted() -> Iterator[str]:
-        nonlocal read
-        for line in lines:
-            read += 1
-            yield line
 
-    try:
-        for cells in csv.reader(counted(), delimiter=separator):
-            yield read, [cell.strip() for cell in cells]
-    except csv.Error:
+def _separator(tables: dict[str, list[Row]]) -> str:
+    if len(tables) == 1:
+        return next(iter(tables))
+    in_header = [each for each, rows in tables.items() if len(rows[0].cells) > 1]
+    in_data = [each for each, rows in tables.items() if any(len(row.cells) > 1 for row in rows[1:])]
+    if not in_header and not in_data:
+        return next(iter(tables))
+    found = [each for each in in_header if each in in_data or not in_data]
+    if len(found) > 1:
+        found = [each for each in found if len({len(row.cells) for row in tables[each]}) == 1]
+    if len(found) == 1:
+        return found[0]
+    if not in_header:
+        raise Unreadable(
+            f"its first row has one cell, but later rows contain {in_data[0]!r}. Set header_line if the first row is "
+            "a title, or separator if the table has one column"
+        )
+    names = " or ".join(map(repr, dict.fromkeys(in_header + in_data)))
+    raise Unreadable(f"its separator may be {names}. Set separator")
+
+
+def _check_header(header: Row, rows: list[Row], skipped: int) -> None:
+    width = len(header.cells)
+    if number := next(filter(NUMBER.fullmatch, header.cells), None):
+        doubt = f"has the number {number[:40]}, so it may be data"
+    elif not header.filled:
+        doubt = "has only empty cells"
+    elif header.filled == 1 and header.cells[0] and any(row.filled > 1 for row in rows):
+        doubt = "has only one name, so it may be a title"
+    elif 2 * sum(any(row.cells[width:]) for row in rows) > len(rows):
+        doubt = "has fewer cells than most rows, so it may be a title"
+    else:
         return
+    raise Unreadable(
+        f"line {skipped + header.end} {doubt}. Set header_line to the line with the names of the columns, or set "
+        "columns if there is none"
+    )
+
+
+def _rows(lines: list[str], separator: str, trim: bool) -> list[Row]:
+    """Return the complete rows of the sample, without empty lines."""
+    reader = csv.reader(chain(lines, (END,)), delimiter=separator, skipinitialspace=trim)
+    found = []
+    try:
+        for cells in reader:
+            if cells and not cells[-1].endswith(END):
+                found.append(Row(reader.line_num, [cell.strip() for cell in cells]))
+    except csv.Error:  # the row becomes a dead letter, and shows that there is data
+        found.append(Row(reader.line_num, [""]))
+    return found
 
 
 def _names(cells: list[str]) -> list[str]:
@@ -83,7 +163,9 @@ def _names(cells: list[str]) -> list[str]:
     names: list[str] = []
     for number, cell in enumerate(cells, 1):
         name = cell or f"column {number}"
-        names.append(name if name not in names else f"{name} {number}")
+        while name in names:
+            name = f"{name} {number}"
+        names.append(name)
     return names
 
 
@@ -91,12 +173,12 @@ class OpenQuote(csv.Error):
     """The lines end within quotes."""
 
 
-def csv_rows(lines: Iterable[str], separator: str) -> Iterator[list[str]]:
+def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterator[list[str]]:
     """Yield the rows of a table. Raises OpenQuote, and csv.Error for a cell that is longer than a record can be.
 
     Text behind a closing quote belongs to the cell, as in ``"5" screen``.
     """
-    for cells in csv.reader(chain(lines, (END,)), delimiter=separator):
+    for cells in csv.reader(chain(lines, (END,)), delimiter=separator, skipinitialspace=trim):
         if cells and cells[-1].endswith(END):
             if cells != [END]:
                 raise OpenQuote("a quote has no end")

@@ -1,7 +1,10 @@
 """The sink for files: each partition of a topic becomes a file of lines."""
 
+import fcntl
+import logging
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -21,11 +24,14 @@ differ.
 NO_OFFSET = "-"
 """The topic id of a file that has only a size."""
 
+log = logging.getLogger("ottla.connect")
+
 
 class FileSink(Sink):
     """Appends the values of a topic's records to ``DIRECTORY/TOPIC-PARTITION.SUFFIX``, each on a line.
 
-    Nothing is lost or repeated, even after ``kill -9``: a file that is longer than was noted is cut back at the start.
+    Nothing is lost or repeated, even after ``kill -9``: a file that is longer than was noted is cut back.
+    Several processes may share the directory. A file that was moved or removed is followed by a new one.
     The records of a topic that was created again are appended to the same files.
     """
 
@@ -39,21 +45,51 @@ class FileSink(Sink):
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
         self._directory = Path(self.directory)
+        self._complete: dict[str, list[Any]] = {}
+        self._ends: dict[tuple[str, int], int] = {}  # as this process has last read or written them
+        with self._locked():
+            if self._reconcile(list(self._complete)):
+                self._note()
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Exclude other processes from the directory, and load the state that they have left."""
         self._directory.mkdir(parents=True, exist_ok=True)
-        state = self._directory / STATE
-        self._complete: dict[str, list[Any]] = msgspec.json.decode(state.read_bytes()) if state.exists() else {}
-        for name, place in self._complete.items():
+        self._descriptor = os.open(self._directory, os.O_RDONLY)
+        try:
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            state = self._directory / STATE
+            self._complete = msgspec.json.decode(state.read_bytes()) if state.exists() else {}
+            yield
+        finally:
+            os.close(self._descriptor)
+
+    def _reconcile(self, names: Iterable[str]) -> bool:
+        """Cut off unfinished writes, and take the sizes of new and rotated files. Returns whether the state changed."""
+        has_changed = False
+        for name in names:
             path = self._directory / name
-            if not path.exists():  # somebody has taken it away, and a new one begins
-                place[0] = 0
-            elif path.stat().st_size > place[0]:
-                os.truncate(path, place[0])
+            size = path.stat().st_size if path.exists() else 0
+            if name not in self._complete or size < self._complete[name][0]:
+                self._complete.setdefault(name, [0, 0, NO_OFFSET])[0] = size
+                has_changed = True
+            elif size > self._complete[name][0]:
+                log.warning("%s is cut back to %d bytes, its last complete write.", path, self._complete[name][0])
+                os.truncate(path, self._complete[name][0])
+        return has_changed
 
     def _name(self, topic: str, partition: int) -> str:
         return f"{quote(topic, safe='')}-{partition}.{self.suffix}"
 
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
         """See Sink.offsets."""
+        places = list(partitions)
+        with self._locked():
+            found = self._stored(places)
+        self._ends |= {place: found.get(place, 0) for place in places}
+        return found
+
+    def _stored(self, partitions: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
         names = {place: self._name(*place) for place in partitions}
         found = {}
         for place, name in names.items():
@@ -63,28 +99,31 @@ class FileSink(Sink):
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
         """See Sink.write."""
-        lines: dict[str, list[bytes]] = {}
-        for record in batch:
-            name = self._name(record.topic, record.partition or 0)
-            lines.setdefault(name, []).append(line_of(record))
-        ends = {self._name(*place): [end, self.topic_ids.get(place[0])] for place, end in batch.ends.items()}
-        if new := (lines.keys() | ends.keys()) - self._complete.keys():  # so that a crash cuts these back, too
-            for name in new:
-                path = self._directory / name
-                self._complete[name] = [path.stat().st_size if path.exists() else 0, 0, NO_OFFSET]
+        with self._locked():
+            stored = self._stored(batch.ends)  # the previous owner of a partition may have written after ``offsets``
+            ahead = {place: end for place, end in stored.items() if end > self._ends.get(place, end)}
+            lines: dict[str, list[bytes]] = {}
+            for record in batch:
+                if not ahead or record.place.offset >= ahead.get(record.place[:2], 0):
+                    lines.setdefault(self._name(record.topic, record.partition or 0), []).append(line_of(record))
+            ends = {place: max(end, ahead.get(place, 0)) for place, end in batch.ends.items()}
+            if self._reconcile(lines.keys() | {self._name(*place) for place in ends}):
+                self._note()  # so that a crash cuts these back, too
+            for name, some in lines.items():
+                self._complete[name][0] = self._append(self._directory / name, b"".join(some))
+            for place, end in ends.items():
+                self._complete[self._name(*place)][1:] = end, self.topic_ids.get(place[0])
             self._note()
-        sizes = {}
-        for name, some in lines.items():
-            with (self._directory / name).open("ab") as file:
-                file.write(b"".join(some))
-                file.flush()
-                os.fsync(file.fileno())
-                sizes[name] = file.tell()
-        for name, size in sizes.items():
-            self._complete[name][0] = size
-        for name, end in ends.items():
-            self._complete[name][1:] = end
-        self._note()
+            self._ends |= batch.ends
+
+    def _append(self, path: Path, data: bytes) -> int:
+        with path.open("ab") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+            if not os.fstat(file.fileno()).st_nlink:
+                raise FileNotFoundError(f"{path} was removed during a write, which is repeated")
+            return file.tell()
 
     def _note(self) -> None:
         new = self._directory / f"{STATE}.new"
@@ -93,3 +132,4 @@ class FileSink(Sink):
             file.flush()
             os.fsync(file.fileno())
         new.replace(self._directory / STATE)
+        os.fsync(self._descriptor)

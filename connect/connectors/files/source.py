@@ -1,34 +1,38 @@
 """The source for files."""
 
 import codecs
-import csv
 import logging
 import os
+import re
+import time
 from collections.abc import Iterator
+from functools import cache
 from typing import Any, BinaryIO, Literal
-
-import msgspec
 
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import Bad, Position, Record
-from .found import Finder, Mark
-from .layout import Layout, OpenQuote, csv_rows, find_layout
-from .text import Encoding, chunks, encoding_of, has_settled, lines, text_lines
-
-PACKED = (b"\x1f\x8b", b"PK\x03\x04", b"BZh", b"\xfd7zX", b"\x28\xb5\x2f\xfd", b"\xd0\xcf\x11\xe0")
-"""How gzip, ZIP and new workbooks, bzip2, xz, zstd and old workbooks begin."""
+from ...model import Position, Waiting
+from . import text
+from .formats import NoColumn, Piece, Reader
+from .found import FORMER_MAX, Duplicate, Finder, Mark, Pending, Stored, content_of, identity_of, size_of, unrotated
+from .layout import Dialect
+from .text import Unreadable, encoding_of, has_writer
 
 log = logging.getLogger("ottla.connect")
 
 SUFFIXES = {".csv": "csv", ".tsv": "csv", ".jsonl": "json", ".ndjson": "json", ".json": "json"}
+STATE = ("separator", "columns", "elements")
+"""The fields of a position that belong to the format."""
+TIMESTAMP_S = 2.0
+"""The coarsest resolution of modification times. Until then a file may change and keep its time."""
 
 
 class FileSource(Source):
     """The lines of files, those that are written later, and those of later files.
 
-    A file is known by its content, so it may be renamed. In tables each row becomes a JSON object with text values.
+    A file is known by its content, so it may be rotated or replaced. In tables each row becomes a JSON object with text
+    values.
     """
 
     files: list[str]
@@ -36,158 +40,210 @@ class FileSource(Source):
     topic: str
     """The topic of all records."""
     format: Literal["auto", "lines", "json", "csv"] = "auto"
-    """``auto`` goes by the end of the name: .jsonl, .csv and .tsv are read as such, all others as lines."""
+    """``auto`` goes by the end of the name: .json, .jsonl, .csv and .tsv are read as such, all others as lines."""
     key: str = ""
     """The field or column that becomes the key of a record."""
     encoding: str = ""
-    """By default UTF-8, or what a byte-order mark says."""
+    """That of files without a byte-order mark. By default UTF-8."""
+    separator: str = ""
+    """The character between the cells of a table. By default the comma, semicolon, tab or bar that the file uses."""
+    header_line: int | None = None
+    """The number of the line with the names of the columns, from 1. Earlier lines are skipped."""
+    columns: list[str] = []  # noqa: RUF012
+    """The names of the columns. The table has no header then, unless ``header_line`` is set."""
+    trim: bool = False
+    """Whether spaces around cells are removed, and rows of empty cells are skipped."""
+    decimal_comma: list[str] = []  # noqa: RUF012
+    """The columns in which ``1.250,50`` becomes ``1250.50``."""
+    record_start: str = ""
+    """A regular expression for the beginning of a record's first line. Other lines belong to the record above."""
+    name_header: str = ""
+    """The name of a header that gets the path of the file."""
+    last_line_s: float | None = None
+    """How long a file must be unchanged until a line without an end is read. By default 5, or 300 if it has grown."""
 
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
-        if self.encoding:
-            try:
-                codecs.lookup(self.encoding)
-            except LookupError:
-                raise ConfigError(
-                    f"there is no encoding {self.encoding}.", hint='Examples are "windows-1252" and "utf-16".'
-                ) from None
+        self._check_settings()
+        self._finder = Finder(self.files)
+        self._count: int | None = None  # of the units
+        self._warned: dict[str, str] = {}
+        self._finished: dict[str, tuple[int, ...]] = {}  # the files that have nothing more until they change
+        self._notes: list[str] | None = None  # only for a sample
+        self._refused = 0
+
+    def _check_settings(self) -> None:
+        try:
+            "".encode(codecs.lookup(self.encoding or "utf-8").name)
+        except LookupError:
+            raise ConfigError(
+                f"there is no encoding {self.encoding}.", hint='Examples are "windows-1252" and "utf-16".'
+            ) from None
         if directory := next(filter(os.path.isdir, self.files), None):
             raise ConfigError(f"{directory} is a directory.", hint=f"Name its files: {os.path.join(directory, '*')}")
-        self._finder = Finder(self.files)
-        self._has_looked = False
-        self._left_out: set[str] = set()
+        if len(self.separator) > 1 or self.separator in ('"', "\r", "\n"):
+            raise ConfigError("separator must be one character, and no quote or line end.", hint='A tab is "\\t".')
+        if self.header_line is not None and self.header_line < 1:
+            raise ConfigError("header_line counts from 1.", hint="For a table without a header, set only columns.")
+        if len(set(self.columns)) < len(self.columns):
+            raise ConfigError("columns has a name twice.", hint="Give each column its own name.")
+        if self.last_line_s is not None and self.last_line_s < 0:
+            raise ConfigError("last_line_s is negative.", hint="Give a number of seconds.")
+        try:
+            self._start = re.compile(self.record_start)
+        except re.error as error:
+            raise ConfigError(f"record_start is not a regular expression: {error}.") from None
 
     def units(self) -> list[str]:  # type: ignore[override]
         """See Source.units."""
+        if self._count is None:
+            self._finder.restore(self.stored_positions)
         found = self._finder.look()
-        if not found and not self._has_looked:
+        if not found and self._count is None:
             log.warning("No file matches %s yet.", ", ".join(self.files))
-        self._has_looked = True
+        self._count = len(found)
         return found
+
+    def sample(self, unit: str) -> Iterator[Any]:  # type: ignore[override]
+        """See Source.sample."""
+        if self._notes is None:
+            self.sample_notes = self._notes = []
+        return self.read(unit, None)
 
     def read(self, unit: str, position: Any) -> Iterator[Any]:  # type: ignore[override]
         """See Source.read."""
         path = self._finder.path(unit)
+        self._finder.note(unit, position, is_reading=path is not None)
         if path is None:
             return
-        with path.open("rb") as file:
-            if file.read(4).startswith(PACKED):
-                if unit not in self._left_out:
-                    log.warning("%s is left out, because it is compressed or a workbook. Save it as text.", path)
-                self._left_out.add(unit)
-                return
-            begin, layout = 0, None
-            if position is not None and Mark(position["byte"], position["head"]).fits(file):
-                begin = position["byte"]
-                layout = None if "columns" not in position else Layout(position["separator"], position["columns"])
-            encoding = Encoding(self.encoding, 0) if self.encoding else encoding_of(file)
-            kind = SUFFIXES.get(path.suffix.lower(), "lines") if self.format == "auto" else self.format
-            try:
-                if kind == "csv":
-                    yield from self._table(file, encoding, begin, layout)
-                else:
-                    yield from self._lines(file, encoding, begin, is_json=kind == "json")
-            except UnicodeError as error:
-                raise ConfigError(
-                    f"{path} is not {encoding.name}: {error}.",
-                    hint='Save it as UTF-8, or give its encoding, such as encoding = "windows-1252".',
-                ) from error
-
-    def _lines(self, file: BinaryIO, encoding: Encoding, begin: int, *, is_json: bool) -> Iterator[Any]:
-        for start, chunk in chunks(file, encoding, begin):
-            records: list[Any] = []
-            for line in lines(chunk, encoding):
-                if not is_json:
-                    records.append(Record(self.topic, line))
-                elif line.strip():
-                    records.append(self._json(line))
-            mark = Mark.at(file, start + len(chunk))
-            yield [record for record in records if isinstance(record, Record)]
-            yield from (record for record in records if isinstance(record, Bad))
-            yield Position(mark._asdict())
-
-    def _json(self, line: bytes) -> Record | Bad:
+        has_moved, version = False, None
         try:
-            value = msgspec.json.decode(line)
-        except msgspec.DecodeError as error:
-            return Bad(Record(self.topic, line), f"the line is not JSON: {error}")
-        return Record(self.topic, line, value.get(self.key) if self.key and isinstance(value, dict) else None)
+            with path.open("rb", buffering=0) as file:
+                stat = os.fstat(file.fileno())
+                if time.time() - stat.st_ctime > TIMESTAMP_S:
+                    version = stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
+                if identity_of(stat) != unit or (version and self._finished.get(unit) == version):
+                    return
+                with content_of(file) as content:
+                    for item in self._read(unit, str(path), stat, content, position, is_packed=content is not file):
+                        if isinstance(item, Position):
+                            has_moved, position = True, item.value
+                            self._finder.note(unit, position, is_reading=True)
+                        yield item
+                    if version and position and position["byte"] == size_of(content):
+                        self._finished[unit] = version
+        except FileNotFoundError:
+            pass  # it was renamed or removed since it was listed
+        except Pending:
+            yield Waiting(f"the original of {path} to be read")
+        except Duplicate as original:
+            self._warn(unit, f"{path} is not read while it is a copy of {original}.")
+        except (Unreadable, UnicodeError, OSError) as error:
+            self._refuse(unit, f"{path} is not read: {error}.", error, is_new=position is None)
+            if version and not isinstance(error, OSError) and self._age_s(stat) > self._wait_s(has_grown=True):
+                self._finished[unit] = version
+        finally:
+            self._finder.note(unit, None, is_reading=has_moved)
 
-    def _table(self, file: BinaryIO, encoding: Encoding, begin: int, layout: Layout | None) -> Iterator[Any]:
-        text = _Text(file, encoding, begin)
-        if layout is None:
-            found = find_layout(text)
-            if found is None:
+    def _refuse(self, unit: str, message: str, error: Exception, *, is_new: bool) -> None:
+        """Report a file that cannot be read. The others go on, unless the settings are at fault."""
+        self._refused += 1
+        is_setting = isinstance(error, NoColumn) and is_new and self._count == 1 and not self.stored_positions
+        if is_setting or self.errors_tolerance == "none" or (self._notes is not None and self._refused == self._count):
+            raise ConfigError(" ".join([*(self._notes or ()), message])) from error
+        self._warn(unit, message)
+
+    def _warn(self, unit: str, message: str) -> None:
+        if self._notes is not None:
+            self._notes.append(message)
+        elif self._warned.get(unit) != message:
+            log.warning("%s", message)
+        self._warned[unit] = message
+
+    def _age_s(self, stat: os.stat_result) -> float:
+        return time.time() - stat.st_mtime
+
+    def _wait_s(self, *, has_grown: bool) -> float:
+        default_s = text.SETTLED_S * (text.GROWING_FACTOR if has_grown else 1)
+        return default_s if self.last_line_s is None else self.last_line_s
+
+    def _resume(
+        self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: Stored | None, is_packed: bool
+    ) -> Stored | None:
+        """Return the position from which a file is read, or None if that cannot be decided yet."""
+        new = {"path": self._finder.origin(path), "size": size_of(file), "modified": stat.st_mtime_ns, "file": unit}
+        if own is not None and Mark.of(own).fits(file):
+            return {**new, **own}
+        if not size_of(file):
+            return None
+        found = self._finder.inherited(unit, path, file, is_packed=is_packed)
+        if found is None:
+            if self._age_s(stat) < text.SETTLED_S and self._finder.is_rewritten(path, file):
+                return None
+            found = Mark.at(file, 0)._asdict()
+        former = []
+        if own is not None and "file" in own:
+            former = [{name: value for name, value in own.items() if name != "former"}, *own.get("former", ())]
+        return {**new, **found, "file": unit, "former": former[:FORMER_MAX]}
+
+    def _read(
+        self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: Stored | None, *, is_packed: bool
+    ) -> Iterator[Any]:
+        position = self._resume(unit, path, stat, file, own, is_packed)
+        if position is None:
+            return
+        size, mark = size_of(file), Mark.of(position)
+        wait_s = self._wait_s(has_grown=size != position["size"] and path == position["path"])
+
+        @cache
+        def is_complete() -> bool:
+            if is_packed or (self._age_s(stat) > wait_s and not has_writer(file) and size_of(file) == size):
+                return True
+            if self._notes is not None or self._age_s(stat) > text.SETTLED_S:
+                self._warn(unit, f"{path} ends within a line or a quote, whose rest is awaited. See last_line_s.")
+            return False
+
+        headers = ((self.name_header, os.fsencode(position["path"])),) if self.name_header else ()
+        state = {name: position[name] for name in STATE if name in position}
+        name, encoding = os.path.basename(path), encoding_of(file, self.encoding)
+        reader = Reader(file, name, encoding, is_complete, self.topic, self.key, headers, state)
+        if mark.byte and position != own:  # store the position under this unit, and in today's form
+            mark = mark.moved(file, mark.byte)
+            yield Position({**position, **mark._asdict(), "time": time.time_ns()})
+        is_quiet = is_packed or self._age_s(stat) > self._wait_s(has_grown=False)
+        for records, end in self._pieces(reader, position, is_quiet=is_quiet):
+            before, mark = mark, mark.moved(file, end)
+            if not before.fits(file, 0) or size_of(file) < end:  # it was truncated during the read
                 return
-            layout, count = found
-            text = _Text(file, encoding, begin)
-            for _ in range(count):
-                next(text)
-        if self.key and self.key not in layout.columns:
-            raise ConfigError(
-                f"{file.name} has no column {self.key}, which is the setting key.",
-                hint=f"Its columns are {', '.join(layout.columns)}."[:500],
-            )
-        about = layout._asdict()
-        rows = csv_rows(text, layout.separator)
-        records: list[Any] = []
-        end = text.end
-        while True:
-            try:
-                cells = next(rows, None)
-            except csv.Error as error:
-                if isinstance(error, OpenQuote) and not has_settled(file):  # the closing quote is still to be written
-                    break
-                text = _Text(file, encoding, end)
-                line = next(text, None)
-                if line is None:
-                    break
-                records.append(Bad(Record(self.topic, line.rstrip()), f"the row cannot be read: {error}"))
-                rows, end = csv_rows(text, layout.separator), text.end
-                continue
-            if cells is None:
-                break
-            end = text.end
-            cells = [cell.strip() for cell in cells]
-            if any(cells):
-                records.append(self._row(layout, cells))
-            if len(records) >= 500:
-                yield from self._passed(records, {**Mark.at(file, end)._asdict(), **about})
-                records = []
-        if records or end != begin:
-            yield from self._passed(records, {**Mark.at(file, end)._asdict(), **about})
+            if reader.guess and self._notes is not None:
+                self._notes.append(f"{path}: guessed {reader.guess}")
+            reader.guess = ""
+            if records:
+                yield records
+            yield Position({**position, **mark._asdict(), **reader.state, "time": time.time_ns()})
 
-    def _row(self, layout: Layout, cells: list[str]) -> Record | Bad:
-        try:
-            row = layout.row(cells)
-        except ValueError as error:
-            return Bad(Record(self.topic, cells), str(error))
-        return Record(self.topic, row, row.get(self.key) if self.key else None)
-
-    def _passed(self, records: list[Any], position: Any) -> Iterator[Any]:
-        good = [record for record in records if isinstance(record, Record)]
-        if good:
-            yield good
-        yield from (record for record in records if isinstance(record, Bad))
-        yield Position(position)
-
-
-class _Text:
-    """The lines of a file as text. ``end`` is the byte after the last one that was asked for."""
-
-    def __init__(self, file: BinaryIO, encoding: Encoding, begin: int) -> None:
-        self._lines = self._read(file, encoding, begin)
-        self.end = begin
-
-    def __iter__(self) -> "_Text":
-        return self
-
-    def __next__(self) -> str:
-        return next(self._lines)
-
-    def _read(self, file: BinaryIO, encoding: Encoding, begin: int) -> Iterator[str]:
-        for start, chunk in chunks(file, encoding, begin):
-            self.end = start
-            for line in text_lines(chunk.decode(encoding.name)):
-                self.end += len(line.encode(encoding.name))
-                yield line
+    def _pieces(self, reader: Reader, position: Stored, *, is_quiet: bool) -> Iterator[Piece]:
+        begin, newline = position["byte"], reader.encoding.newline
+        suffix = os.path.splitext(unrotated(position["path"]))[1].lower()
+        kind = SUFFIXES.get(suffix, "lines") if self.format == "auto" else self.format
+        if self.format == "auto" and begin and (kind == "csv") != ("columns" in position):
+            kind = "csv" if "columns" in position else "lines"  # as it was begun, under another name
+        may_be_document = kind == "json" and not begin and suffix not in (".jsonl", ".ndjson")
+        if "elements" in position or (may_be_document and reader.is_document()):
+            yield from reader.document()
+            return
+        if begin > reader.encoding.start and os.pread(reader.file.fileno(), len(newline), begin - len(newline)) not in (
+            newline,
+            reader.encoding.encode("\r") if kind == "csv" else newline,
+        ):
+            if (rest := reader.rest_of_line(begin)) is None:
+                return
+            yield rest
+            begin = rest[1]
+        if kind == "csv":
+            dialect = Dialect(self.separator, self.header_line, self.columns, self.trim)
+            yield from reader.table(begin, dialect, self.decimal_comma)
+        elif kind == "lines" and self.record_start:
+            yield from reader.groups(begin, self._start, lambda: is_quiet)
+        else:
+            yield from reader.lines(begin, is_json=kind == "json")

@@ -1,17 +1,20 @@
 """Reads the lines of a file in its encoding, and knows at which byte each ends."""
 
+import codecs
 import os
 import re
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from glob import glob
 from typing import BinaryIO, NamedTuple
 
 from ottla.client.text_files import MARKS
 
 CHUNK_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
-SETTLED_S = 5.0
-"""If a file was not written for so long, its last line is complete, even without a line end."""
+SETTLED_S, GROWING_FACTOR = 5.0, 60
+"""The default of ``last_line_s``, and its factor for a file that has grown since it was first read."""
+UNDECODED = re.compile("[\ud800-\udfff]")
 CARRIAGE_RETURN = re.compile(r"(?<=\r)(?!\n)")
 
 
@@ -26,29 +29,71 @@ class Encoding(NamedTuple):
         """A line feed in this encoding."""
         return "\n".encode(self.name)
 
+    @property
+    def errors(self) -> str:
+        """The error handler that keeps invalid bytes, as surrogates."""
+        return "surrogateescape" if len(self.newline) == 1 else "surrogatepass"
 
-class TooLong(ValueError):
+    @property
+    def refusal(self) -> str:
+        """The reason for text with invalid bytes."""
+        return f'is not {self.name}. Save the file as UTF-8, or set its encoding, such as encoding = "windows-1252"'
+
+    def decode(self, data: bytes) -> str:
+        """Return text in which UNDECODED finds the invalid bytes."""
+        return data.decode(self.name, self.errors)
+
+    def encode(self, text: str) -> bytes:
+        """Return the bytes from which a text was decoded."""
+        return text.encode(self.name, self.errors)
+
+
+class Unreadable(ValueError):
+    """A file cannot be read further until it or the settings change."""
+
+
+class TooLong(Unreadable):
     """A line is longer than a record can be."""
 
 
-def encoding_of(file: BinaryIO) -> Encoding:
-    """Return the encoding that a file's first bytes say. Without a mark it is UTF-8."""
-    file.seek(0)
-    head = file.read(4)
-    return next((Encoding(name, len(mark)) for mark, name in MARKS if head.startswith(mark)), Encoding("utf-8", 0))
+def encoding_of(file: BinaryIO, setting: str = "") -> Encoding:
+    """Return the encoding of a file: that of its byte-order mark, else the setting, else UTF-8. Raises Unreadable."""
+    head = os.pread(file.fileno(), 4, 0)
+    for mark, name in MARKS:
+        if head.startswith(mark):
+            return Encoding(name, len(mark))
+    name = codecs.lookup(setting or "utf-8").name.removesuffix("-sig")
+    if name in ("utf-16", "utf-32"):
+        if len(head) < 4 or (head[0] == 0) == (head[1 if name == "utf-16" else 3] == 0):
+            raise Unreadable(f'it has no byte-order mark. Set encoding = "{name}-le" or "{name}-be"')
+        name += "-le" if head[0] else "-be"
+    return Encoding(name, 0)
 
 
-def chunks(file: BinaryIO, encoding: Encoding, begin: int) -> Iterator[tuple[int, bytes]]:
+def has_writer(file: BinaryIO) -> bool:
+    """Return whether a process has the file open for writing, as far as Linux shows that to this user."""
+    name = ""
+    with suppress(OSError):
+        name = os.readlink(f"/proc/self/fd/{file.fileno()}")
+    for link in glob("/proc/[0-9]*/fd/*") if name else ():
+        with suppress(OSError):
+            if os.readlink(link) == name and os.lstat(link).st_mode & 0o200:
+                return True
+    return False
+
+
+def chunks(
+    file: BinaryIO, encoding: Encoding, begin: int, is_complete: Callable[[], bool]
+) -> Iterator[tuple[int, bytes]]:
     """Yield pieces of whole lines, each with the byte at which it begins. Raises TooLong.
 
-    The last line counts without a line end if the file has settled.
+    The last line counts without a line end if the file is complete.
     """
     newline, width = encoding.newline, len(encoding.newline)
     begin = max(begin, encoding.start)
     rest = b""
     while True:
-        file.seek(begin + len(rest))
-        data = file.read(CHUNK_BYTES)
+        data = os.pread(file.fileno(), CHUNK_BYTES, begin + len(rest))
         if not data:
             break
         rest += data
@@ -58,13 +103,8 @@ def chunks(file: BinaryIO, encoding: Encoding, begin: int) -> Iterator[tuple[int
             begin, rest = begin + end, rest[end:]
         elif len(rest) > LINE_BYTES_MAX:
             raise TooLong(f"the line at byte {begin} is longer than {LINE_BYTES_MAX >> 20} MB")
-    if rest and has_settled(file):
+    if rest and is_complete():
         yield begin, rest
-
-
-def has_settled(file: BinaryIO) -> bool:
-    """Whether a file was not written for some time, so that its end is not still to come."""
-    return time.time() - os.fstat(file.fileno()).st_mtime > SETTLED_S
 
 
 def _last_end(data: bytes, newline: bytes, width: int) -> int:
@@ -75,14 +115,12 @@ def _last_end(data: bytes, newline: bytes, width: int) -> int:
     return end + width if end >= 0 else 0
 
 
-def lines(chunk: bytes, encoding: Encoding) -> list[bytes]:
-    """Return the lines of a chunk in UTF-8, without their ends. Raises UnicodeDecodeError."""
-    if encoding.name != "utf-8":
-        chunk = chunk.decode(encoding.name).encode()
+def lines(chunk: bytes) -> list[bytes]:
+    """Return the lines of a chunk in UTF-8, without their ends."""
     found = chunk.split(b"\n")
     if not found[-1]:
         found.pop()
-    return [line.removesuffix(b"\r") for line in found]
+    return [line.removesuffix(b"\r") for line in found] if b"\r" in chunk else found
 
 
 def text_lines(text: str) -> list[str]:
@@ -92,3 +130,24 @@ def text_lines(text: str) -> list[str]:
     if text.count("\r") == text.count("\r\n"):
         return found
     return [piece for line in found for piece in CARRIAGE_RETURN.split(line) if piece]
+
+
+class Text:
+    """The lines of a file as text. ``end`` is the byte after the last one that was asked for."""
+
+    def __init__(self, file: BinaryIO, encoding: Encoding, begin: int, is_complete: Callable[[], bool]) -> None:
+        self._lines = self._read(chunks(file, encoding, begin, is_complete), encoding)
+        self.end = max(begin, encoding.start)
+
+    def __iter__(self) -> "Text":
+        return self
+
+    def __next__(self) -> str:
+        return next(self._lines)
+
+    def _read(self, pieces: Iterator[tuple[int, bytes]], encoding: Encoding) -> Iterator[str]:
+        for start, chunk in pieces:
+            self.end = start
+            for line in text_lines(encoding.decode(chunk)):
+                self.end += len(encoding.encode(line))
+                yield line

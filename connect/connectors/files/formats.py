@@ -1,0 +1,234 @@
+"""Turns the content of one file into records: lines, records of several lines, JSON and tables."""
+
+import csv
+import os
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, BinaryIO
+
+import msgspec
+
+from ...model import Bad, Headers, Record, Records
+from .found import size_of
+from .layout import Dialect, Layout, OpenQuote, csv_rows, find_layout, with_decimal_point
+from .text import LINE_BYTES_MAX, UNDECODED, Encoding, Text, Unreadable, chunks, lines
+
+RECORDS_AT_ONCE = 500
+DOCUMENT_BYTES_MAX = 256 << 20
+
+Piece = tuple[Records | list[Record | Bad], int]
+"""Records, and the byte after them."""
+
+
+class NoColumn(Unreadable):
+    """A table lacks a column that a setting names."""
+
+
+class Lines(Records):
+    """Records without keys, whose values are any bytes."""
+
+    def __iter__(self) -> Iterator[Record]:
+        return (Record(self.topic, value, None, self.headers) for value in self.values)
+
+
+@dataclass
+class Reader:
+    """Reads a file from a byte on. ``state`` is the part of the position that belongs to the format."""
+
+    file: BinaryIO
+    name: str
+    encoding: Encoding
+    is_complete: Callable[[], bool]
+    topic: str
+    key: str
+    headers: Headers
+    state: dict[str, Any] = field(default_factory=dict)
+    guess: str = ""
+
+    def _record(self, value: Any, key: Any = None) -> Record:
+        return Record(self.topic, value, key, self.headers)
+
+    def _bad(self, value: Any, why: str) -> Bad:
+        return Bad(self._record(value), f"{self.name}: {why}")
+
+    def _text(self, begin: int) -> Text:
+        return Text(self.file, self.encoding, begin, self.is_complete)
+
+    def _line(self, text: str) -> Record | Bad:
+        if self.encoding.name == "utf-8":
+            return self._record(self.encoding.encode(text))
+        if UNDECODED.search(text):
+            return self._bad(self.encoding.encode(text), f"the line {self.encoding.refusal}")
+        return self._record(text.encode())
+
+    def rest_of_line(self, begin: int) -> Piece | None:
+        """Return what follows a line that was read without its end, or None if that is still incomplete."""
+        text = self._text(begin)
+        line = next(text, None)
+        if line is None:
+            return None
+        why = f"the line that was read up to byte {begin} was incomplete, and this is its rest. Raise last_line_s"
+        rest = line.rstrip("\r\n")
+        return [self._bad(self.encoding.encode(rest), why)] if rest else [], text.end
+
+    def lines(self, begin: int, *, is_json: bool) -> Iterator[Piece]:
+        """Yield a record for each line."""
+        for start, chunk in chunks(self.file, self.encoding, begin, self.is_complete):
+            end = start + len(chunk)
+            if self.encoding.name == "utf-8":
+                values = lines(chunk)
+            elif not UNDECODED.search(text := self.encoding.decode(chunk)):
+                values = lines(text.encode())
+            else:
+                found = [self._line(each.removesuffix("\r")) for each in text.removesuffix("\n").split("\n")]
+                if is_json:
+                    found = [each if isinstance(each, Bad) else self._json(each.value) for each in found]
+                yield found, end
+                continue
+            if is_json:
+                yield [self._json(value) for value in values if value.strip()], end
+            else:
+                keys: list[Any] = [None] * len(values)
+                yield Lines(self.topic, keys, values, headers=self.headers), end
+
+    def _json(self, line: bytes) -> Record | Bad:
+        try:
+            value = msgspec.json.decode(line)
+        except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+            return self._bad(line, f"the line is not JSON: {error}")
+        return self._record(line, value.get(self.key) if self.key and isinstance(value, dict) else None)
+
+    def groups(self, begin: int, start: re.Pattern[str], is_quiet: Callable[[], bool]) -> Iterator[Piece]:
+        """Yield a record for each line that matches ``start``, together with the lines up to the next one."""
+        text = self._text(begin)
+        records: list[Record | Bad] = []
+        group: list[str] = []
+        begin = end = text.end
+        for line in text:
+            if group and (start.match(line) or end - begin > LINE_BYTES_MAX):
+                records.append(self._line("".join(group).removesuffix("\n").removesuffix("\r")))
+                group, begin = [], end
+                if len(records) >= RECORDS_AT_ONCE:
+                    yield records, begin
+                    records = []
+            group.append(line)
+            end = text.end
+        if group and end == size_of(self.file) and is_quiet():
+            records.append(self._line("".join(group).removesuffix("\n").removesuffix("\r")))
+            begin = end
+        if records:
+            yield records, begin
+
+    def is_document(self) -> bool:
+        """Return whether the file is one JSON array or indented object, and not JSON lines."""
+        filled = (line.strip() for line in Text(self.file, self.encoding, 0, lambda: True) if line.strip())
+        first = next(filled, "")
+        if not first.startswith(("[", "{")):
+            return False
+        second = next(filled, "")
+        if _is_json(first):
+            return first[0] == "[" and not second
+        return first in ("[", "{") or not (second.startswith(first[0]) and _is_json(second))
+
+    def document(self) -> Iterator[Piece]:
+        """Yield a record for each element of an array. A position lies behind an element, so the array may grow."""
+        size = size_of(self.file)
+        if size > DOCUMENT_BYTES_MAX:
+            raise Unreadable(f"it is one JSON document of more than {DOCUMENT_BYTES_MAX >> 20} MB. Use JSON lines")
+        end = self.encoding.start
+        data = os.pread(self.file.fileno(), size, end).decode(self.encoding.name).encode()
+        try:
+            is_array = data.lstrip().startswith(b"[")
+            elements = msgspec.json.decode(data if is_array else b"[%b]" % data, type=list[msgspec.Raw])
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise Unreadable(f"it is not a complete JSON document: {error}") from error
+        records: list[Record | Bad] = []
+        done, offset = self.state.get("elements", 0), 0
+        for count, element in enumerate(map(bytes, elements), 1):
+            before, offset = offset, data.index(element, offset + (is_array and not offset and data.index(b"[") + 1))
+            offset += len(element)
+            end += len(self.encoding.encode(data[before:offset].decode()))
+            if count > done:
+                records.append(self._json(msgspec.json.format(element, indent=-1)))
+                if len(records) >= RECORDS_AT_ONCE or count == len(elements):
+                    self.state["elements"] = count
+                    yield records, end
+                    records = []
+
+    def _layout(self, dialect: Dialect) -> int | None:
+        """Put the layout into the state, and return the byte at which the data begins."""
+        found = find_layout(self._text(0), dialect)
+        if found is None:
+            return None
+        layout, count = found
+        if any(map(UNDECODED.search, layout.columns)) or any("\0" in name for name in layout.columns):
+            raise Unreadable(f"its header {self.encoding.refusal}")
+        text = self._text(0)
+        for _ in range(count):
+            next(text)
+        self.state |= layout._asdict()
+        guesses = [] if dialect.separator else [f"the separator {layout.separator!r}"]
+        if dialect.header_line is None and not dialect.columns:
+            guesses.append(f"the header in line {count}, with the columns {', '.join(layout.columns)}"[:500])
+        self.guess = " and ".join(guesses)
+        return text.end
+
+    def table(self, begin: int, dialect: Dialect, decimal_comma: list[str]) -> Iterator[Piece]:
+        """Yield a record for each row."""
+        end = begin if "columns" in self.state else self._layout(dialect)
+        if end is None:
+            return
+        layout = Layout(self.state["separator"], self.state["columns"])
+        for setting, name in (("key", self.key), *(("decimal_comma", name) for name in decimal_comma)):
+            if name and name not in layout.columns:
+                columns = ", ".join(layout.columns)[:500]
+                raise NoColumn(f"it has no column {name}, which is the setting {setting}. Its columns are {columns}")
+        text = self._text(end)
+        rows = csv_rows(text, layout.separator, dialect.trim)
+        records: list[Record | Bad] = []
+        while True:
+            try:
+                cells = next(rows, None)
+            except csv.Error as error:
+                if isinstance(error, OpenQuote) and not self.is_complete():  # the closing quote may still come
+                    break
+                text = self._text(end)
+                line = next(text, None)
+                if line is None:
+                    break
+                records.append(self._bad(self.encoding.encode(line.rstrip()), f"the row cannot be read: {error}"))
+                rows, end = csv_rows(text, layout.separator, dialect.trim), text.end
+                continue
+            if cells is None:
+                break
+            end = text.end
+            if dialect.trim:
+                cells = [cell.strip() for cell in cells]
+            if any(cells) if dialect.trim else cells:
+                records.append(self._row(layout, cells, decimal_comma))
+            if len(records) >= RECORDS_AT_ONCE:
+                yield records, end
+                records = []
+        if records or end != begin:
+            yield records, end
+
+    def _row(self, layout: Layout, cells: list[str], decimal_comma: list[str]) -> Record | Bad:
+        joined = layout.separator.join(cells)
+        if not joined.isascii() and UNDECODED.search(joined):
+            return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal}")
+        try:
+            row = layout.row(cells)
+            for name in decimal_comma:
+                row[name] = with_decimal_point(row[name])
+        except ValueError as error:
+            return self._bad(cells, str(error))
+        return self._record(row, row[self.key] if self.key else None)
+
+
+def _is_json(text: str) -> bool:
+    try:
+        msgspec.json.decode(text, type=msgspec.Raw)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
+    return True
