@@ -4,7 +4,9 @@ import shutil
 from functools import partial
 from pathlib import Path
 
-from ottla.connect import Record, testing
+import pytest
+
+from ottla.connect import Batch, Record, testing
 from ottla.connect.connectors.files import FileSink
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
@@ -44,3 +46,36 @@ async def test_routed_dropped_and_multiplied_records_are_written_once(tmp_path, 
     monkeypatch.setattr(testing, "SinkTask", partial(testing.SinkTask, transform=route))
     found = await check_sink(make, [Record("t", number) for number in range(6)], read, every=3)
     assert found == {"day0-0.jsonl": ["2", "2", "4"], "day1-0.jsonl": ["1", "5", "5"]}
+
+
+def opened(directory, *partitions):
+    sink = configured(FileSink, {"directory": str(directory)})
+    sink.open()
+    sink.offsets([("t", partition) for partition in partitions])
+    return sink
+
+
+def batch(partition, *offsets):
+    return Batch(Record("t", b"%d" % offset, partition=partition, offset=offset) for offset in offsets)
+
+
+def test_two_processes_share_a_directory(tmp_path):
+    first, second = opened(tmp_path, 0), opened(tmp_path, 1)
+    first.write(batch(0, 0))
+    second.write(batch(1, 0))
+    assert first.offsets([("t", 0), ("t", 1)]) == {("t", 0): 1, ("t", 1): 1}
+    second.write(batch(1, 1))  # after it has lost the partition
+    first.write(batch(1, 1, 2))
+    assert (tmp_path / "t-1.jsonl").read_text() == "0\n1\n2\n"
+
+
+def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
+    sink, path = opened(tmp_path, 0), tmp_path / "t-0.jsonl"
+    sink.write(batch(0, 0, 1))
+    path.unlink()
+    append = sink._append
+    monkeypatch.setattr(sink, "_append", lambda *arguments: append(*arguments) / 0)  # a crash after the write
+    with pytest.raises(ZeroDivisionError):
+        sink.write(batch(0, 2))
+    opened(tmp_path, 0).write(batch(0, 2))
+    assert path.read_text() == "2\n"

@@ -1,9 +1,17 @@
 """Files as programs and people save them give the same records as clean ones."""
 
+import csv
 import gzip
+import hashlib
+import io
 import json
+import os
+import random
+import shutil
+import time
 import zipfile
 from collections import Counter
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +20,7 @@ import pytest
 from ottla.client import ConfigError
 from ottla.connect.connectors.files import FileSource, text as text_module
 from ottla.connect.settings import configured
+from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.testing import MemoryLedger, check_source, read_source
 
 TABLE = 'id,name,amount\n1,Ann,3.5\n2,"Bob, Jr.\nof York",-7\n3,Zoë,0.25\n'
@@ -39,9 +48,7 @@ async def rows(directory: Path, **settings: Any) -> list[Any]:
 
 
 def other_separator(text: str, separator: str) -> str:
-    """Return the table as a spreadsheet saves it in a country with decimal commas."""
-    found = text.replace('"Bob, Jr.\nof York"', '"Bob@ Jr.\nof York"').replace(",", separator)
-    return found.replace("3.5", "3,5").replace("0.25", "0,25").replace("@", ",")
+    return text.replace("Bob,", "Bob@").replace(",", separator).replace("@", ",")
 
 
 @pytest.mark.parametrize(
@@ -54,7 +61,7 @@ def other_separator(text: str, separator: str) -> str:
         TABLE.replace("\n", "\r\n").replace("Jr.\r\n", "Jr.\n").encode(),
         TABLE.replace("\n", "\r").replace("Jr.\r", "Jr.\n").encode(),
         TABLE.rstrip("\n").encode(),
-        ("\n\n" + TABLE + "\n\n,,\n").encode(),
+        ("\n\n" + TABLE + "\n\n").encode(),
         ("Accounts of 2026\n" + TABLE).encode(),
         ("Accounts of 2026,,\n,,\n" + TABLE).encode(),
         other_separator(TABLE, ";").encode(),
@@ -70,9 +77,10 @@ async def test_all_forms_of_a_table_are_the_same(data: bytes, tmp_path: Path) ->
 
 async def test_windows_text_needs_its_encoding(tmp_path: Path) -> None:
     (tmp_path / "accounts.csv").write_bytes(TABLE.encode("cp1252"))
-    with pytest.raises(ConfigError, match=r"accounts.csv is not utf-8") as raised:
-        await rows(tmp_path)
-    assert 'encoding = "windows-1252"' in (raised.value.hint or "")
+    *good, (topic, _, why) = await read_source(source(tmp_path))
+    assert [json.loads(value) for _, _, value in good] == ROWS[:2]
+    assert topic == "dead"
+    assert why.startswith(b"accounts.csv: the row is not utf-8")
     assert await rows(tmp_path, encoding="windows-1252") == ROWS
 
 
@@ -88,7 +96,7 @@ async def test_lines_and_json_lines_keep_their_text(tmp_path: Path) -> None:
             ("t", None, b"three"),
             ("t", b"1", b'{"id": 1, "n": 12345678901234567890}'),
             ("t", b"2", b'{"id": 2}'),
-            ("dead", None, b"the line is not JSON: JSON is malformed: invalid character (byte 4)"),
+            ("dead", None, b"b.jsonl: the line is not JSON: JSON is malformed: invalid character (byte 4)"),
         ]
     )
 
@@ -98,8 +106,8 @@ async def test_a_row_with_too_many_cells_is_a_dead_letter(tmp_path: Path) -> Non
     found = await read_source(source(tmp_path))
     assert [value for _, _, value in found] == [
         b'{"a":"1","b":"2"}',
+        b"a.csv: the row has 3 cells, but there are 2 columns",
         b'{"a":"6","b":""}',
-        b"the row has 3 cells, but there are 2 columns",
     ]
 
 
@@ -107,7 +115,7 @@ async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: py
     (tmp_path / "a.csv").write_text('a,b\n1,"5" screen\n2,"open\n3,x\n')
     found = [value for _, _, value in await read_source(source(tmp_path))]
     rest = [b'{"a":"1","b":"5 screen"}', b'{"a":"3","b":"x"}']
-    assert found == [*rest, b"the row cannot be read: a quote has no end"]
+    assert found == [rest[0], b"a.csv: the row cannot be read: a quote has no end", rest[1]]
     monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)  # the rest of the quote may still come
     assert [value for _, _, value in await read_source(source(tmp_path))] == rest[:1]
 
@@ -115,26 +123,23 @@ async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: py
 async def test_long_cells_are_read_and_endless_ones_are_dead_letters(tmp_path: Path) -> None:
     (tmp_path / "a.csv").write_text(f"a,b\n1,{'x' * 200_000}\n2,{'x' * 2_000_000}\n3,y\n")
     found = [value for _, _, value in await read_source(source(tmp_path))]
-    assert [len(value or b"") for value in found[:2]] == [200_016, 17]
-    assert found[2:] == [b"the row cannot be read: field larger than field limit (1048576)"]
+    assert [len(value or b"") for value in found[::2]] == [200_016, 17]
+    assert found[1:2] == [b"a.csv: the row cannot be read: field larger than field limit (1048576)"]
 
 
-async def test_compressed_files_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_gzip_is_read_and_workbooks_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "a.log").write_text("one\n")
     (tmp_path / "a.log.1.gz").write_bytes(gzip.compress(b"zero\n"))
     with zipfile.ZipFile(tmp_path / "b.xlsx", "w") as book:
         book.writestr("sheet", "x\n" * 100)
-    assert await read_source(source(tmp_path)) == [("t", None, b"one")]
-    assert sorted(record.getMessage().split()[0].rpartition("/")[2] for record in caplog.records) == [
-        "a.log.1.gz",
-        "b.xlsx",
-    ]
+    assert sorted(await read_source(source(tmp_path))) == [("t", None, b"one"), ("t", None, b"zero")]
+    assert [record.getMessage().split()[0].rpartition("/")[2] for record in caplog.records] == ["b.xlsx"]
 
 
 async def test_a_key_that_is_no_column_is_refused(tmp_path: Path) -> None:
     (tmp_path / "a.csv").write_text("ID,name\n1,Ann\n")
     with pytest.raises(
-        ConfigError, match=r"a.csv has no column id, which is the setting key. Its columns are ID, name"
+        ConfigError, match=r"a.csv is not read: it has no column id, which is the setting key. Its columns are ID, name"
     ):
         await read_source(source(tmp_path, key="id"))
 
@@ -164,3 +169,249 @@ async def test_a_killed_source_loses_and_repeats_nothing(tmp_path: Path) -> None
     (tmp_path / "b.csv").write_text(TABLE)
     found = await check_source(lambda: source(tmp_path))
     assert len(found) == 8
+
+
+class Restarts:
+    """Starts a source again for each call, and returns the new values."""
+
+    def __init__(self, directory, pattern="*", **settings):
+        self.ledger = MemoryLedger()
+        self.make = lambda: source(directory, pattern, **settings)
+
+    async def __call__(self):
+        count = len(self.ledger.records)
+        return [value.decode() for _, _, value in (await read_source(self.make(), self.ledger))[count:]]
+
+
+def append(path, data):
+    with path.open("ab") as file:
+        file.write(data)
+
+
+def age(path, seconds):
+    os.utime(path, (time.time() - seconds,) * 2)
+
+
+@pytest.mark.parametrize(
+    ("text", "settings", "expected"),
+    [
+        ('n\tzip\tcode\n1,250\t10115,10117\t" A\n"\n', {}, [{"n": "1,250", "zip": "10115,10117", "code": " A\n"}]),
+        ("n;zip\n1.250,50;1,2\n", {"decimal_comma": "n"}, [{"n": "1250.50", "zip": "1,2"}]),
+        (",name\n0,Anna\n1,Tom\n", {}, [{"column 1": "0", "name": "Anna"}, {"column 1": "1", "name": "Tom"}]),
+        ("id,name\n1,Anna,\n2,Tom,\n", {}, [{"id": "1", "name": "Anna"}, {"id": "2", "name": "Tom"}]),
+        ("a,b,c\n1,x\n2,y\n", {}, [{"a": "1", "b": "x", "c": ""}, {"a": "2", "b": "y", "c": ""}]),
+        ('id, name\n1 , "Bob, Jr."\n,\n', {"trim": True}, [{"id": "1", "name": "Bob, Jr."}]),
+        ("a,b\n,\n", {}, [{"a": "", "b": ""}]),
+        ("note\na;b\n", {"separator": ","}, [{"note": "a;b"}]),
+        ("1;Anna\n", {"columns": "id, name"}, [{"id": "1", "name": "Anna"}]),
+        ("Sales, EUR\nland;2025\nFR;7\n", {"header_line": 2}, [{"land": "FR", "2025": "7"}]),
+        ("x,y\n1,2\n", {"header_line": 1, "columns": "a, b"}, [{"a": "1", "b": "2"}]),
+    ],
+)
+async def test_cells_keep_their_text_and_columns(text, settings, expected, tmp_path):
+    (tmp_path / "a.csv").write_text(text)
+    assert await rows(tmp_path, **settings) == expected
+
+
+@pytest.mark.parametrize(
+    ("data", "doubt"),
+    [
+        (b"1,Anna\n2,Tom\n", "line 1 has the number 1"),
+        (b"note\na;b\nc;d\n", "later rows contain ';'"),
+        (b"a,b;c\n1,2;3\n", "may be ',' or ';'"),
+        (b"People,\nname,town\nAnna,Rome\n", "may be a title"),
+        (b'id, name\n1, "Bob, Jr."\n', "fewer cells than most rows"),
+        (b"id,caf\xe9\n1,2\n", "header is not utf-8"),
+        (gzip.compress(b"a,b\n1,2\n", mtime=0)[:-5], "incomplete or damaged"),
+    ],
+)
+async def test_a_doubtful_file_is_named_and_the_others_are_read(data, doubt, tmp_path, caplog):
+    (tmp_path / "bad.csv").write_bytes(data)
+    (tmp_path / "good.csv").write_text(TABLE)
+    assert await rows(tmp_path) == ROWS
+    (message,) = caplog.messages
+    assert "bad.csv is not read" in message
+    assert doubt in message
+    strict = source(tmp_path)
+    strict.errors_tolerance = "none"
+    with pytest.raises(ConfigError, match=doubt):
+        await read_source(strict)
+
+
+def test_a_sample_says_what_was_guessed(tmp_path):
+    (tmp_path / "a.csv").write_text("Title\nid;name\n1;Ann\n")
+    made = source(tmp_path)
+    made.open()
+    list(made.sample(*made.units()))
+    guess = "guessed the separator ';' and the header in line 2, with the columns id, name"
+    assert made.sample_notes == [f"{tmp_path / 'a.csv'}: {guess}"]
+
+
+@pytest.mark.parametrize(("written", "setting"), [("utf-16",) * 2, ("utf-8-sig",) * 2, ("utf-8-sig", "UTF8")])
+async def test_a_byte_order_mark_is_counted_once(written, setting, tmp_path):
+    (tmp_path / "a.csv").write_bytes(TABLE.encode(written))
+    new = Restarts(tmp_path, encoding=setting)
+    assert list(map(json.loads, await new())) == ROWS
+    assert await new() == []
+
+
+async def test_a_half_written_line_is_awaited(tmp_path, monkeypatch):
+    monkeypatch.setattr(text_module, "SETTLED_S", 100.0)
+    path, new = tmp_path / "a.log", Restarts(tmp_path)
+    with path.open("wb", buffering=0) as writer:
+        writer.write(b"one\ntw")
+        age(path, 200)
+        assert await new() == ["one"], "the writer has the file open"
+    append(path, b"o\nthr")
+    age(path, 200)
+    assert await new() == ["two"], "the file is growing"
+    age(path, 10_000)
+    assert await new() == ["thr"]
+    append(path, b"ee\nfour\n")
+    letter, line = await new()
+    assert "was incomplete" in letter
+    assert line == "four"
+
+
+def rotate(path, how):
+    """Rotate as logrotate and logging libraries do. Earlier generations move up."""
+    for number in range(8, 0, -1):
+        for old in path.parent.glob(f"{path.name}.{number}*"):
+            old.rename(old.with_name(old.name.replace(f".{number}", f".{number + 1}")))
+    first = path.with_name(f"{path.name}.1")
+    if how == "date":
+        first = path.with_name(f"{path.name}-2026010{len(list(path.parent.iterdir()))}")
+    if how.startswith("copy"):
+        shutil.copyfile(path, first)
+    else:
+        path.rename(first)
+    path.write_bytes(b"")
+    if how.endswith("gzip"):
+        first.with_name(f"{first.name}.gz").write_bytes(gzip.compress(first.read_bytes()))
+        first.unlink()
+
+
+ROTATIONS = ["rename", "date", "copy", "gzip", "copy and gzip"]
+
+
+@pytest.mark.parametrize("pattern", ["*.log", "app.log*"])
+@pytest.mark.parametrize("how", ROTATIONS)
+async def test_rotation_while_stopped_loses_and_repeats_nothing(how, pattern, tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, pattern)
+    path.write_text("1\n")
+    assert await new() == ["1"]
+    for line in (b"2\n", b"3\n"):
+        append(path, line)
+        rotate(path, how)
+    append(path, b"4\n")
+    assert sorted(await new()) == ["2", "3", "4"]
+    rotate(path, how)
+    append(path, b"5\n")
+    assert await new() == ["5"]
+
+
+async def test_a_copy_is_not_read_before_its_original_is_truncated(tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path)
+    path.write_text("1\n")
+    assert await new() == ["1"]
+    append(path, b"2\n")
+    shutil.copyfile(path, tmp_path / "app.log.1")
+    assert await new() == ["2"]
+    path.write_text("3\n")
+    assert await new() == ["3"]
+
+
+async def test_a_new_log_may_begin_like_the_rotated_one(tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, "*.log")
+    for _ in range(2):
+        path.write_text("started\n")
+        assert await new() == ["started"]
+        path.rename(tmp_path / "app.log.1")
+
+
+async def test_replaced_files_are_compared_by_content(tmp_path):
+    path, new = tmp_path / "a.log", Restarts(tmp_path, "*.log")
+    edge = "x" * 5000
+    path.write_text(f"{edge}\nmon\n{edge}\n")
+    await new()
+    (tmp_path / "next").write_text(f"{edge}\nmon\n{edge}\nmore\n")
+    (tmp_path / "next").replace(path)
+    assert await new() == ["more"]
+    path.write_text(f"{edge}\ntue\n{edge}\nmore\n")
+    assert await new() == [edge, "tue", edge, "more"]
+
+
+async def test_positions_of_the_first_release_go_on(tmp_path):
+    path, new = tmp_path / "a.csv", Restarts(tmp_path)
+    path.write_text("a;b\n1;2\n3;4\n")
+    head = hashlib.blake2b(b"a;b\n1;2\n", digest_size=8).hexdigest()
+    old = {"byte": 8, "head": head, "separator": ";", "columns": ["a", "b"]}
+    new.ledger.stored[unit_key("", f"{path.stat().st_dev}-{path.stat().st_ino}")] = position_value(old)
+    assert await new() == ['{"a":"3","b":"4"}']
+    assert await new() == []
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+async def test_a_json_array_may_grow(encoding, tmp_path):
+    path, new = tmp_path / "a.json", Restarts(tmp_path)
+    text = '[\n {\n  "n": 1234567890123456.78,\n  "s": "é"\n },\n [1]'
+    path.write_text(text + "\n]", encoding)
+    assert await new() == ['{"n":1234567890123456.78,"s":"é"}', "[1]"]
+    path.write_text(text + ", 2", encoding)
+    assert await new() == []
+    path.write_text(text + ", 23]", encoding)
+    assert await new() == ["23"]
+
+
+async def test_records_of_several_lines_with_the_name_of_their_file(tmp_path):
+    path = tmp_path / "a.log"
+    new = Restarts(tmp_path, record_start=r"\d", name_header="file", last_line_s=100)
+    path.write_text("1 error\n  at a\n2 error\n")
+    assert await new() == ["1 error\n  at a"]
+    append(path, b"  at b\n")
+    age(path, 200)
+    assert await new() == ["2 error\n  at b"]
+    assert {record.headers for record in new.ledger.records} == {(("file", bytes(path)),)}
+
+
+CELLS = ["1,250", "19,90", " a ", "", "x;y", "a|b", "t\tu", '5" disk', "two\nlines", "cr\r\nlf", "Zoë", "007", "-1.5"]
+
+
+def random_table(rng, writer, separator):
+    names = ["id", *rng.sample(["name", "amount", "a b", "größe", "x,y"], rng.randint(1, 4))]
+    table = [[str(rng.getrandbits(40)), *rng.choices(CELLS, k=len(names) - 1)] for _ in range(rng.randint(1, 8))]
+    style = {"quoting": rng.choice([csv.QUOTE_MINIMAL, csv.QUOTE_ALL]), "lineterminator": rng.choice(["\n", "\r\n"])}
+    if writer == "pandas":
+        frame = pytest.importorskip("pandas").DataFrame(table, columns=names)
+        return frame.to_csv(sep=separator, index=rng.random() < 0.5, **style)
+    text = io.StringIO()
+    csv.writer(text, delimiter=separator, **style).writerows([names, *table])
+    return text.getvalue()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("writer", ["csv", "pandas"])
+@pytest.mark.parametrize("seed", range(15))
+async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)
+    rng, path = random.Random(f"{writer}{seed}"), tmp_path / "t.csv"
+    new, expected, found = Restarts(tmp_path, rng.choice(["*.csv", "t.csv*"])), [], []
+    for generation in range(3):
+        if generation:
+            rotate(path, rng.choice(ROTATIONS))
+        separator = rng.choice(",;\t|")
+        text = random_table(rng, writer, separator)
+        names, *table = csv.reader(io.StringIO(text, newline=""), delimiter=separator)
+        expected.append([dict(zip([name or "column 1" for name in names], row, strict=True)) for row in table])
+        data = text.encode(rng.choice(["utf-8", "utf-8-sig", "utf-16"]))
+        cuts = [0, *sorted(rng.sample(range(len(data)), 3)), len(data)]
+        for begin, end in pairwise(cuts):
+            append(path, data[begin:end])
+            if rng.random() < 0.6 or (not found and end == len(data)):
+                found += await new()
+    age(path, 10_000)
+    caplog.clear()
+    records = list(map(json.loads, found + await new()))
+    read = [table for table in expected if table[0] in records]
+    assert sorted(records, key=repr) == sorted((row for table in read for row in table), key=repr)
+    assert len(expected) - len(read) == sum("is not read: its separator may be" in each for each in caplog.messages)
