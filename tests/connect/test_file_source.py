@@ -310,6 +310,15 @@ async def test_rotation_while_stopped_loses_and_repeats_nothing(how, pattern, tm
     assert await new() == ["5"]
 
 
+async def test_an_empty_log_is_followed(tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, "*.log")
+    path.touch()
+    assert await new() == []
+    append(path, b"1\n")
+    rotate(path, "rename")
+    assert await new() == ["1"]
+
+
 async def test_a_copy_is_not_read_before_its_original_is_truncated(tmp_path):
     path, new = tmp_path / "app.log", Restarts(tmp_path)
     path.write_text("1\n")

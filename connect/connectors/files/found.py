@@ -238,11 +238,11 @@ class Finder:
                     raise Duplicate(other)
         known = self._known()  # the original may have been truncated meanwhile
         candidates = [each for each in known if each["path"] in origins]
-        if same := [each for each in known if each["path"] == path]:
+        if same := [each for each in known if each["path"] == path and each["byte"]]:
             candidates.append(max(same, key=lambda each: each["time"]))
         with self._lock:
             reading, positions = self._reading - {unit}, dict(self._positions)
-        if any(self._paths.get(other) in origins for other in reading - positions.keys()):
+        if any(self._paths.get(other) in origins and not positions.get(other, {}).get("byte") for other in reading):
             raise Pending
         for each in sorted(candidates, key=lambda each: -each["byte"]):
             mark = Mark.of(each)

@@ -130,7 +130,11 @@ class FileSource(Source):
                             has_moved, position = True, item.value
                             self._finder.note(unit, position, is_reading=True)
                         yield item
-                    if version and position and position["byte"] == size_of(content):
+                    if position is None:  # an empty file may be filled and rotated before the next read
+                        position = {**self._new(unit, str(path), stat, content), **Mark.at(content, 0)._asdict()}
+                        self._finder.note(unit, position, is_reading=True)
+                        yield Position(position)
+                    if version and position["byte"] == size_of(content):
                         self._finished[unit] = version
         except FileNotFoundError:
             pass  # it was renamed or removed since it was listed
@@ -167,12 +171,15 @@ class FileSource(Source):
         default_s = text.SETTLED_S * (text.GROWING_FACTOR if has_grown else 1)
         return default_s if self.last_line_s is None else self.last_line_s
 
+    def _new(self, unit: str, path: str, stat: os.stat_result, file: BinaryIO) -> Stored:
+        return {"path": self._finder.origin(path), "size": size_of(file), "modified": stat.st_mtime_ns, "file": unit}
+
     def _resume(
         self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: Stored | None, is_packed: bool
     ) -> Stored | None:
         """Return the position from which a file is read, or None if that cannot be decided yet."""
-        new = {"path": self._finder.origin(path), "size": size_of(file), "modified": stat.st_mtime_ns, "file": unit}
-        if own is not None and Mark.of(own).fits(file):
+        new = self._new(unit, path, stat, file)
+        if own is not None and own["byte"] and Mark.of(own).fits(file):
             return {**new, **own}
         if not size_of(file):
             return None
