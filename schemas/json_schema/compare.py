@@ -16,7 +16,8 @@ from .writers import TYPES, Writer, followed, is_alias, item_of, patterns_of, pr
 
 STEPS_MAX = 200_000
 """Pairs of schemas that are compared before this gives up: alternatives within others can be very many."""
-_Pair = tuple[int, tuple[int, ...]]
+_Pair = tuple[int, tuple[int, ...], bool]
+"""A reader's schema, a writer's key, and whether the writer's alternatives are chosen."""
 _LENIENT = "set compatibilityPolicy=LENIENT if no program writes unknown properties"
 
 
@@ -38,27 +39,34 @@ class _Comparison:
         self._steps = 0
 
     def find(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
-        parts = [part for part in followed(reader) if not is_alias(part) and not self._is_among(part, writer)]
-        for written in writer.alternatives() if parts else ():
-            if not written.is_impossible:
-                for part in parts:
-                    yield from self._part(part, written, place)
+        for part in followed(reader):
+            if part.schema is False:  # reported at every place
+                yield from self._cases(part, writer, place)
+            elif not is_alias(part) and not writer.is_impossible and not self._is_among(part, writer):
+                yield from self._once((id(part.schema), writer.key, False), self._cases(part, writer, place))
+
+    def _cases(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+        for written in writer.alternatives():
+            if written.is_impossible:
+                continue
+            if reader.schema is False:
+                yield self._break(place, ("is forbidden now", "was forbidden before"), "Allow it.")
+            elif isinstance(reader.schema, dict) and reader.schema and not self._is_among(reader, written):
+                yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, place))
 
     def _is_among(self, reader: Node, writer: Writer) -> bool:
         """Return whether the writer has an equal schema, which every value that it wrote satisfies."""
         return any(self._equality.holds(reader, part) for part in writer.parts)
 
-    def _part(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _once(self, pair: _Pair, comparison: Iterator[Break]) -> Iterator[Break]:
+        """Yield the breaks of a comparison, unless it was made before or is in progress."""
         check_deadline()
-        if reader.schema is False:
-            yield self._break(place, ("is forbidden now", "was forbidden before"), "Allow it.")
-        key = (id(reader.schema), writer.key)
-        if self._probes and key in self._failed:
-            yield self._failed[key]
-        elif isinstance(reader.schema, dict) and reader.schema and key not in self._seen:
-            self._seen[key] = None
-            for found in () if self._is_among(reader, writer) else self._keywords(reader, writer, place):
-                self._failed[key] = found
+        if self._probes and pair in self._failed:
+            yield self._failed[pair]
+        elif pair not in self._seen:
+            self._seen[pair] = None
+            for found in comparison:
+                self._failed[pair] = found
                 yield found
 
     def _keywords(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:

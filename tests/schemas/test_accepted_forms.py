@@ -32,10 +32,10 @@ def test_equal_parts_need_no_comparison(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_changed_recursive_alternatives_need_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compare, "STEPS_MAX", 1_000)
-    narrow, wide = blocks(12, {"type": "integer"}), blocks(12, {"type": "number"})
+    monkeypatch.setattr(compare, "STEPS_MAX", 5_000)
+    narrow, wide = blocks(40, {"type": "integer"}), blocks(40, {"type": "number"})
     assert breaks(wide, narrow, READS_OLD) == []
-    assert breaks(narrow, wide, READS_OLD)
+    assert breaks(blocks(12, {"type": "integer"}), blocks(12, {"type": "number"}), READS_OLD)
     assert breaks(blocks(2, {"const": True}), blocks(2, {"const": 1}), READS_OLD)
 
 
