@@ -117,7 +117,7 @@ def of_days(*days: int) -> list[Record]:
 @limited
 async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[str, Any]) -> None:
     named = settings | {"name": "{date}/{topic}-{partition}-{offset}"}
-    records = of_days(0, 0, 1, 0, 2, 2)
+    records = of_days(0, 0, 1, 0, 2, 1)
     first, second = await opened(named), await opened(named)
     await first.write(Batch(records[:3]))
     assert await asyncio.gather(first.write(Batch(records[3:])), second.write(Batch(records))) == [{("t", 0): 6}] * 2
@@ -126,7 +126,8 @@ async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[
         ("1970-01-01", 0): b"0\n1\n",
         ("1970-01-02", 2): b"2\n",
         ("1970-01-01", 3): b"3\n",
-        ("1970-01-03", 4): b"4\n5\n",
+        ("1970-01-03", 4): b"4\n",
+        ("1970-01-02", 5): b"5\n",
     }
     for record in (Record("t", b"", timestamp_ms=2**62, offset=9), Record("..", b"", offset=9)):
         with pytest.raises(Bad):
@@ -163,6 +164,13 @@ async def test_records_without_key_or_value_have_a_line(store: Any, settings: di
         b'{"offset":2,"timestamp_ms":7,"key_base64":"/w==","value_text":"a\\nb"}',
         b'{"offset":3,"timestamp_ms":7,"key":"","value_base64":"/w=="}',
     ]
+
+
+async def test_partitions_whose_objects_have_one_name_hold_the_sink(store: Any, settings: dict[str, Any]) -> None:
+    sink = await opened(settings | {"name": "{topic}{partition}/{offset}"})
+    await sink.write(Batch([Record("t1", b"a", partition=1, offset=0)]))
+    with pytest.raises(DestinationError, match="has records of t1/1"):
+        await sink.write(Batch([Record("t", b"b", partition=11, offset=0)]))
 
 
 async def create_container(endpoint: str) -> None:

@@ -24,6 +24,8 @@ END = "ottla-end"
 """The metadata of an object has the offset after its last record under this name."""
 AZURE_END = "ottla_end"
 """Azure takes only C# identifiers as names of metadata."""
+ORIGIN = "ottlapartition"
+"""The metadata with the topic and partition. A name such as ``{topic}{partition}`` does not tell them apart."""
 DAY_MS = 86_400_000
 TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
 """The years 1 to 9999."""
@@ -77,11 +79,12 @@ class ObjectSink(Sink):
         written: dict[Place, int] = {}
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
-            place = topic, partition
+            place, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"
             while (begin := bisect_left(offsets, self._ends.get(place, 0))) < len(offsets):
                 end = self._end_of_day(offsets, times_ms, begin)
                 name = self._name(topic, partition, offsets[begin], times_ms[begin])
-                self._ends[place] = await self._put(name, b"\n".join(lines[begin:end]) + b"\n", offsets[end - 1] + 1)
+                data = b"\n".join(lines[begin:end]) + b"\n"
+                self._ends[place] = await self._put(name, data, origin, offsets[end - 1] + 1)
             written[place] = self._ends[place]
         return written
 
@@ -122,19 +125,19 @@ class ObjectSink(Sink):
                     return index
         return len(offsets)
 
-    async def _put(self, name: str, data: bytes, end: int) -> int:
+    async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
         """Write an object. Returns the offset after its last record, or after that of the object that exists."""
         try:
             await obstore.put_async(
                 self._store,
                 name,
                 gzip.compress(data, mtime=0) if name.endswith(".gz") else data,
-                attributes={"Content-Type": "application/x-ndjson", self._end_name: str(end)},
+                attributes={"Content-Type": "application/x-ndjson", self._end_name: str(end), ORIGIN: origin},
                 mode="create",
                 use_multipart=False,
             )
         except AlreadyExistsError:  # written before a crash, or by a process that had this partition
-            return await self._end_of(name)
+            return await self._end_of(name, origin)
         except (
             BaseError,
             FileNotFoundError,
@@ -143,7 +146,7 @@ class ObjectSink(Sink):
             raise DestinationError(f"{name} cannot be written: {error}") from error
         return end
 
-    async def _end_of(self, name: str) -> int:
+    async def _end_of(self, name: str, origin: str) -> int:
         try:
             found = await obstore.get_async(self._store, name, options={"head": True})
         except (BaseError, FileNotFoundError) as error:  # S3 also reports a conflict with a write that then fails
@@ -151,6 +154,8 @@ class ObjectSink(Sink):
         known = found.attributes.get(self._end_name, "")
         if not known.isdecimal():
             raise DestinationError(f"{name} is the object of another program")
+        if (other := found.attributes.get(ORIGIN, origin)) != origin:
+            raise DestinationError(f"{name} has records of {other}, not of {origin}. Separate the parts of name")
         return int(known)
 
     def _name(self, topic: str, partition: int, offset: int, time_ms: int) -> str:
