@@ -345,6 +345,25 @@ async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows
         await asyncio.gather(source.has([[2, "early"]]), source.has([], "more"))
 
 
+@limited
+async def test_a_migration_during_the_start_after_a_reset_is_no_failure(url, database, monkeypatch):
+    from ottla.connect.connectors.postgres.pieces import Reader
+
+    await database.execute(THINGS)
+    async with Reading(url) as source:
+        await source.has([[1, "early"]])
+    sample = Reader.sample
+
+    async def migrated(*arguments):
+        await database.execute("ALTER TABLE things RENAME note TO remark; UPDATE things SET remark = 'late'")
+        return await sample(*arguments)
+
+    monkeypatch.setattr(Reader, "sample", migrated)
+    source.ledger.stored.clear()
+    async with source:
+        await source.has([[1, "late"]])
+
+
 @pytest.mark.real_system
 @pytest.mark.parametrize("is_behind", [False, True])
 @limited

@@ -157,8 +157,10 @@ class Reader:
         return Piece(table, status, await watermark(self._session), rows, last if has_more else None)
 
     async def sample(self, table: Table, count: int) -> Piece:
-        """Read the first rows of a table, and change nothing."""
-        async with self._locked(table):
+        """Read the first rows of a table, and change nothing. Raises Blocked."""
+        async with self._locked(table) as now:
+            if _shape(now) != _shape(table):
+                raise TableChanged(f"the migration of {table}")
             rows, _ = await self._rows(table, await self._conditions(table, WHOLE), None, count)
             return Piece(table, await read_status(self._session), 0, rows, None)
 

@@ -405,9 +405,11 @@ async def _first_checkpoint(context: Context, origin: Origin, *, is_reset: bool)
     states = {name: verdict.state for name, verdict in context.reconciled(survey, {}, now_us).items()}
     records: list[Item] = []
     for name, table in survey.usable.items() if is_reset else ():
-        if not (await context.reader().sample(table, 1)).rows.keys:
-            emptied = RowChange("t", None, None, slot.confirmed, None, now_us)
-            records += context.writer(table, states[name]).records(emptied)
+        with suppress(Blocked):
+            if (await context.reader().sample(table, 1)).rows.keys:
+                continue
+        emptied = RowChange("t", None, None, slot.confirmed, None, now_us)
+        records += context.writer(table, states[name]).records(emptied)
     return Checkpoint(slot.confirmed, 0, states), records
 
 
