@@ -14,11 +14,11 @@ from typing import Any
 from ottla.client import ConfigError
 
 from .connector import Sink, Source
-from .model import Bad, Batch, Record, Records
+from .model import Bad, Batch, Record, Records, TopicPartition
 from .tasks.calls import call
 from .tasks.encoding import encoded, position_of, position_value, unit_key
 from .tasks.ledger import SourceOutputs
-from .tasks.sink_task import Place, SinkTask, stores_offsets
+from .tasks.sink_task import SinkTask, stores_offsets
 from .tasks.source_task import SILENT, SourceTask
 from .tasks.transforms import UNCHANGED, Transform
 
@@ -208,9 +208,11 @@ class _Cluster:
     """What survives when a sink is killed."""
 
     topic_id: str = OLD_ID
-    committed: dict[Place, int] = field(default_factory=dict)
+    committed: dict[TopicPartition, int] = field(default_factory=dict)
     suspects: list[Record] = field(default_factory=list)
-    letters: dict[tuple[Place, int | None], str] = field(default_factory=dict)  # the reasons, by place and offset
+    letters: dict[tuple[TopicPartition, int | None], str] = field(
+        default_factory=dict
+    )  # the reasons, by place and offset
 
 
 class _Killed(ConfigError):
@@ -243,7 +245,7 @@ class _MemoryInputs:
     def is_behind(self) -> bool:
         return bool(self._records)
 
-    def wrote(self, ends: Mapping[Place, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
         if self._writes is not None:
             self._writes -= 1
             if not self._writes:

@@ -1,6 +1,7 @@
 """Turns the keys and values of sources into bytes."""
 
 from collections.abc import Sequence
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -25,6 +26,11 @@ def encoded(given: Any) -> bytes | None:
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     return _JSON.encode(given)
+
+
+def exact_number(text: str) -> float | Decimal:
+    """Return a JSON number as a float if that is written with the same digits, and otherwise as a Decimal."""
+    return number if repr(number := float(text)) == text else Decimal(text)
 
 
 def json_fields(data: bytes | None) -> dict[str, Any]:

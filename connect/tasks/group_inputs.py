@@ -16,13 +16,13 @@ from ottla.client.group.positions import has_backlog, has_unfinished, stable_off
 from ottla.client.schemas.readable import Readable, ReadableCodec, Row
 
 from ..connector import Sink
-from ..model import Bad, Batch, Columns, Headers, Record
+from ..model import Bad, Batch, Columns, Headers, Record, TopicPartition
 from ..table_headers import BLOBS, QUOTED, UNSET
 from .dead_letters import bury
 from .ledger import OFFSETS
 from .progress import Progress
 from .sink_positions import SinkPositions, TopicIds
-from .sink_task import Place, SinkInputs, TopicsChanged
+from .sink_task import SinkInputs, TopicsChanged
 
 log = logging.getLogger("ottla.connect")
 
@@ -87,7 +87,7 @@ class GroupInputs:
         owned = self._consumer.assignment
         return [columns for columns in found if (columns.topic, columns.partition) in owned]
 
-    async def commit(self, ends: Mapping[Place, int]) -> None:
+    async def commit(self, ends: Mapping[TopicPartition, int]) -> None:
         """See SinkInputs.commit."""
         owned = self._consumer.assignment
         await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
@@ -119,16 +119,18 @@ class CheckedInputs(GroupInputs):
         self._client = client
         self._positions = positions
         self._progress = progress
-        self._begun: set[Place] = set()
+        self._begun: set[TopicPartition] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
-        self._blocked_s: dict[tuple[Place, int | None], float] = {}  # since when a last stable offset has not moved
+        self._blocked_s: dict[
+            tuple[TopicPartition, int | None], float
+        ] = {}  # since when a last stable offset has not moved
 
     def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         return self._consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
 
-    async def _begin(self, places: Collection[Place]) -> None:
+    async def _begin(self, places: Collection[TopicPartition]) -> None:
         self._begun.difference_update(places)
         self._left = [columns for columns in self._left if (columns.topic, columns.partition) not in places]
         with self._progress.calling("the positions of the sink"):
@@ -162,7 +164,7 @@ class CheckedInputs(GroupInputs):
         await self._positions.claim(self._consumer, firsts)
         return batch
 
-    async def commit(self, ends: Mapping[Place, int]) -> None:
+    async def commit(self, ends: Mapping[TopicPartition, int]) -> None:
         """See SinkInputs.commit."""
         await self._positions.commit(self._consumer, ends)
 
@@ -176,7 +178,7 @@ class CheckedInputs(GroupInputs):
         is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records on their way
         return bool(self._left) or is_holding or has_backlog(consumer)
 
-    def wrote(self, ends: Mapping[Place, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
         """See TrackedInputs.wrote."""
         self._positions.wrote(ends)
 

@@ -24,11 +24,11 @@ from ottla.client.group.positions import (
 )
 
 from ..connector import Sink
-from ..model import Bad, Record
+from ..model import Bad, Record, TopicPartition
 from .calls import call
 from .encoding import position_value, unit_key
 from .ledger import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
-from .sink_task import Place, stores_offsets
+from .sink_task import stores_offsets
 
 log = logging.getLogger("ottla.connect")
 
@@ -56,7 +56,7 @@ class Positions(NamedTuple):
     note: Note = Note()
 
 
-def first_offset(name: str, place: Place, known: Positions, *, refills: bool = False) -> int:
+def first_offset(name: str, place: TopicPartition, known: Positions, *, refills: bool = False) -> int:
     """Return where a sink begins. Raises ConfigError if that would hide a gap. See Sink.refills_destination."""
     start, end, committed, stored, note = known
     partition, group = f"{place[0]}-{place[1]}", f"connect-{name}"
@@ -176,11 +176,11 @@ class SinkPositions:
         self._sink = sink
         self._ids = ids
         self._bury = bury
-        self._committed: dict[Place, int] = {}  # by this member, since it has got the partition
-        self._written: dict[Place, int] = {}
+        self._committed: dict[TopicPartition, int] = {}  # by this member, since it has got the partition
+        self._written: dict[TopicPartition, int] = {}
         self._partitions: dict[str, int] = {}
 
-    async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[Place]) -> None:
+    async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartition]) -> None:
         """Move newly assigned partitions to their first offsets. Raises ConfigError."""
         sink = self._sink
         ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in places}
@@ -192,8 +192,8 @@ class SinkPositions:
         await self._ids.check(ids)
         stored = await call(sink.offsets, list(places))
         commits = await fetch_commits(consumer, places)
-        starts: Mapping[Place, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
-        ends: Mapping[Place, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
+        starts: Mapping[TopicPartition, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
+        ends: Mapping[TopicPartition, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         counts = {topic: len((await self._client.cluster.topic(topic)).partitions) for topic in ids}
         for topic, partition in places:
             counts[topic] = max(counts[topic], partition + 1)
@@ -215,7 +215,7 @@ class SinkPositions:
         self._partitions.update(counts)
 
     async def _without_commit(
-        self, consumer: GroupConsumer[bytes, bytes], place: Place, known: Positions, count: int
+        self, consumer: GroupConsumer[bytes, bytes], place: TopicPartition, known: Positions, count: int
     ) -> Positions:
         """Return the positions of a trimmed partition without a commit. One that was added begins at offset 0."""
         notes = [_note(each) for each in await fetch_topic_metadata(consumer, place[0], count)]
@@ -226,7 +226,7 @@ class SinkPositions:
             log.warning(message, self._name, *place, known.start)
         return known
 
-    async def _bury_passed(self, place: Place, begin: int, end: int) -> None:
+    async def _bury_passed(self, place: TopicPartition, begin: int, end: int) -> None:
         """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
         bad = []
         async with self._client.consumer(place[0], partitions=[place[1]], start=begin) as consumer:
@@ -239,7 +239,7 @@ class SinkPositions:
                 bad[-1].identity = self._sink.identity_fields(record)
         await self._bury(bad)
 
-    def wrote(self, ends: Mapping[Place, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
         """See TrackedInputs.wrote."""
         if stores_offsets(self._sink):
             self._written.update(ends)
@@ -247,8 +247,8 @@ class SinkPositions:
     async def commit(
         self,
         consumer: GroupConsumer[bytes, bytes],
-        offsets: Mapping[Place, int],
-        suspects_ends: Mapping[Place, int] | None = None,
+        offsets: Mapping[TopicPartition, int],
+        suspects_ends: Mapping[TopicPartition, int] | None = None,
     ) -> None:
         """Commit offsets of the partitions that the member still has."""
         commits = {}
@@ -264,12 +264,12 @@ class SinkPositions:
         ends = {(each.topic, each.partition or 0): (each.offset or 0) + 1 for each in records}
         await self.commit(consumer, firsts, ends)
 
-    async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[Place, int]) -> None:
+    async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartition, int]) -> None:
         """Commit the first offsets before the first write, so that a later gap is noticed and an old note is gone."""
         if new := {place: offset for place, offset in firsts.items() if place not in self._committed}:
             await self.commit(consumer, new)
 
-    async def advance(self, consumer: GroupConsumer[bytes, bytes], places: Collection[Place]) -> None:
+    async def advance(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartition]) -> None:
         """Commit past transaction markers while all records are written, so that their deletion is no gap."""
         finished = finished_offsets(consumer, places)
         if new := {place: offset for place, offset in finished.items() if offset > self._committed.get(place, -1)}:

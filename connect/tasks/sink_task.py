@@ -9,7 +9,7 @@ from typing import Protocol, runtime_checkable
 from ottla.client import ConfigError
 
 from ..connector import Sink
-from ..model import Bad, Batch, DestinationError, Origin, Record
+from ..model import Bad, Batch, DestinationError, Origin, Record, TopicPartition
 from ..table_headers import TRUNCATE, header
 from .apart import Policy, index_of, is_dropped, write_apart
 from .calls import call
@@ -18,7 +18,6 @@ from .progress import Progress
 from .transforms import UNCHANGED, Transform
 
 Bury = Callable[[list[Bad]], Awaitable[None]]
-Place = tuple[str, int]
 
 NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
@@ -29,7 +28,7 @@ class SinkInputs(Protocol):
     async def read(self) -> Batch:
         """Return the next records of any partitions. Waits for at least one. May raise TopicsChanged."""
 
-    async def commit(self, ends: Mapping[Place, int]) -> None:
+    async def commit(self, ends: Mapping[TopicPartition, int]) -> None:
         """Store how far the sink has written."""
 
 
@@ -40,7 +39,7 @@ class TrackedInputs(Protocol):
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned, or that is not known yet."""
 
-    def wrote(self, ends: Mapping[Place, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
         """Note the offsets that the destination has stored."""
 
     async def suspect(self, records: Sequence[Record]) -> None:
@@ -79,9 +78,9 @@ class SinkTask:
         self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
-        self._routes: dict[Place, Place] = {}  # from which partition the records of a routed one come
+        self._routes: dict[TopicPartition, TopicPartition] = {}  # from which partition the records of a routed one come
         # Of the current batch:
-        self._ahead: dict[Place, int] = {}  # where the destination is, if that is further
+        self._ahead: dict[TopicPartition, int] = {}  # where the destination is, if that is further
         self._buried = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
 

@@ -1,19 +1,12 @@
 """Finds a value in a JSON document by its path."""
 
-from decimal import Decimal
 from typing import Any
 
 import msgspec
 
-from ...tasks.encoding import encoded
+from ...tasks.encoding import encoded, exact_number
 
-
-def _number(text: str) -> float | Decimal:
-    number = float(text)
-    return number if repr(number) == text else Decimal(text)
-
-
-_JSON = msgspec.json.Decoder(float_hook=_number)
+_JSON = msgspec.json.Decoder(float_hook=exact_number)
 
 
 def decoded(body: bytes) -> Any:

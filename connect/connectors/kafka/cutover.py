@@ -20,7 +20,7 @@ from confluent_kafka.admin import AdminClient
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
 
 from ...tasks.ledger import OFFSETS, read_positions
-from .source import COPY_ID, KafkaSource, Places, is_recreated
+from .source import COPY_ID, KafkaSource, Positions, is_recreated
 from .topics import ANSWER_S, Partition, assignments, config_of, copy_id, deferred, described, offsets_of
 
 TRIES = 5
@@ -83,7 +83,7 @@ async def translated(
     raise ConfigError(f"{name} copies new records all the time.", hint=WAIT)
 
 
-async def _places(client: Client, name: str, offsets_topic: str) -> Places:
+async def _places(client: Client, name: str, offsets_topic: str) -> Positions:
     try:
         positions = await read_positions(client, name, offsets_topic)
     except TopicNotFound:
@@ -96,7 +96,7 @@ async def _places(client: Client, name: str, offsets_topic: str) -> Places:
     return dict(positions[0][1])
 
 
-async def _is_still_at(client: Client, name: str, offsets_topic: str, places: Places, committed: Offsets) -> bool:
+async def _is_still_at(client: Client, name: str, offsets_topic: str, places: Positions, committed: Offsets) -> bool:
     now = await _places(client, name, offsets_topic)
     return all(now.get(topic) == places.get(topic) for topic, _ in committed)
 
@@ -104,7 +104,7 @@ async def _is_still_at(client: Client, name: str, offsets_topic: str, places: Pl
 class _Translation:
     """Translates the offsets of one group, while the copy is at ``places``."""
 
-    def __init__(self, source: KafkaSource, client: Client, group: str, places: Places, compares: bool) -> None:
+    def __init__(self, source: KafkaSource, client: Client, group: str, places: Positions, compares: bool) -> None:
         self._source, self._client, self._group, self._compares = source, client, group, compares
         self.places = places
         self.notes: list[str] = []

@@ -27,7 +27,7 @@ PING_S, RESPONSE_S = 2.0, 5.0
 """An idle source asks the cluster so often, which counts as silent if it does not respond in time."""
 LOOK_S = 30.0
 """New topics and partitions, and leaders that do not respond, are found after this time."""
-Places = dict[str, dict[str, Any]]
+Positions = dict[str, dict[str, Any]]
 """By topic, the offset of the next record of each partition, and the topic's id under ``ID``.
 
 A topic with an id lacks only partitions that were added later. Positions of earlier releases have no id, and lack the
@@ -155,19 +155,19 @@ class KafkaSource(Source):
         return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
 
 
-def is_recreated(place: Mapping[str, Any], topic: Topic) -> bool:
-    """Return whether the offsets in a topic's place are those of an earlier topic with its name."""
-    return topic.id != NO_ID and place.get(ID, NO_ID) not in (NO_ID, topic.id)
+def is_recreated(position: Mapping[str, Any], topic: Topic) -> bool:
+    """Return whether the offsets in a topic's position are those of an earlier topic with its name."""
+    return topic.id != NO_ID and position.get(ID, NO_ID) not in (NO_ID, topic.id)
 
 
 class _Reading:
     """One consumer's reading of all topics, from a position on."""
 
     def __init__(
-        self, source: KafkaSource, admin: AdminClient, client: Client | None, consumer: Consumer, places: Places
+        self, source: KafkaSource, admin: AdminClient, client: Client | None, consumer: Consumer, positions: Positions
     ) -> None:
         self._source, self._admin, self._client, self._consumer = source, admin, client, consumer
-        self._places = places  # is replaced and never changed, because positions refer to it
+        self._positions = positions  # is replaced and never changed, because positions refer to it
         self._assigned: dict[str, int] = {}  # the number of partitions of each topic
         self._behind: set[Partition] = set()
         self._waits_for = ""
@@ -175,7 +175,7 @@ class _Reading:
     async def items(self) -> AsyncGenerator[Items, None]:
         """Yield records and positions until the assignment is stale."""
         loop = asyncio.get_running_loop()
-        look_s, ping_s, yielded, state = 0.0, 0.0, self._places, None
+        look_s, ping_s, yielded, state = 0.0, 0.0, self._positions, None
         while True:
             if loop.time() >= look_s:
                 if not await self._look():
@@ -188,12 +188,12 @@ class _Reading:
             if (records := await self._records(messages)) is None:
                 break
             if records:
-                records[-1].position, state = self._places, None
+                records[-1].position, state = self._positions, None
                 yield records
-            elif self._places != yielded:
+            elif self._positions != yielded:
                 state = None
-                yield Position(self._places)
-            yielded = self._places
+                yield Position(self._positions)
+            yielded = self._positions
             now = Waiting(self._waits_for) if self._waits_for or self._behind else CaughtUp(PING_S + RESPONSE_S)
             if now != state:
                 yield (state := now)
@@ -202,7 +202,7 @@ class _Reading:
         yield Waiting("the metadata of a topic that has changed")
 
     async def _records(self, messages: list[Any]) -> list[Record] | None:
-        """Return the records among messages, and advance the places. Returns None if the assignment is stale."""
+        """Return the records among messages, and advance the positions. Returns None if the assignment is stale."""
         records, ends, at_end = [], {}, {}
         names = {topic: self._source.name_here(topic) for topic in self._assigned} if messages else {}
         for message in messages:
@@ -223,16 +223,16 @@ class _Reading:
         read = {topic for topic, _ in ends}
         if not self._are_unchanged(read, await described(self._admin, read)):
             return None
-        self._places = self._places | {topic: dict(self._places[topic]) for topic in read}
+        self._positions = self._positions | {topic: dict(self._positions[topic]) for topic in read}
         for (topic, number), end in ends.items():
-            self._places[topic][str(number)] = max(end, self._places[topic][str(number)])
+            self._positions[topic][str(number)] = max(end, self._positions[topic][str(number)])
         self._behind = {each for each in self._behind | at_end.keys() if not at_end.get(each)}
         return records
 
     def _are_unchanged(self, names: set[str], topics: dict[str, Topic]) -> bool:
         for name in names - topics.keys():
-            log.warning("%s was deleted in Kafka; records after %s are not copied", name, self._places[name])
-        return all(name in topics and not is_recreated(self._places[name], topics[name]) for name in names)
+            log.warning("%s was deleted in Kafka; records after %s are not copied", name, self._positions[name])
+        return all(name in topics and not is_recreated(self._positions[name], topics[name]) for name in names)
 
     async def _look(self) -> bool:
         """Assign new partitions, and ask all leaders for their offsets. Returns False if the assignment is stale."""
@@ -242,7 +242,7 @@ class _Reading:
             return False
         for name in self._assigned if self._client is not None else ():
             assert self._client is not None
-            if await copy_id(self._client, self._source.name_here(name)) != self._places[name][COPY_ID]:
+            if await copy_id(self._client, self._source.name_here(name)) != self._positions[name][COPY_ID]:
                 return False
         every = {(name, number) for name, topic in topics.items() for number in range(topic.partitions)}
         online = {(name, number) for name, number in every if number not in topics[name].offline}
@@ -261,31 +261,33 @@ class _Reading:
 
     async def _assign(self, name: str, topic: Topic, logs: dict[int, range]) -> None:
         """Read further partitions of a topic, whose logs have these offsets, and create them here."""
-        place = self._places.get(name, {})
-        if is_recreated(place, topic):
-            log.warning("%s was recreated in Kafka, and is copied from its start; the old one was at %s", name, place)
-            place = {key: value for key, value in place.items() if key == COPY_ID} | {ID: topic.id}
-        if self._client is not None and place and await self._has_lost_copy(self._client, name, place):
+        position = self._positions.get(name, {})
+        if is_recreated(position, topic):
+            log.warning(
+                "%s was recreated in Kafka, and is copied from its start; the old one was at %s", name, position
+            )
+            position = {key: value for key, value in position.items() if key == COPY_ID} | {ID: topic.id}
+        if self._client is not None and position and await self._has_lost_copy(self._client, name, position):
             message = "%s is copied again from its start into %s: its copy was deleted, or `topic` has changed"
             log.warning(message, name, self._source.name_here(name))
-            place = {}
-        offsets = {number: self._first_offset(name, number, place, logs[number]) for number in logs}
+            position = {}
+        offsets = {number: self._first_offset(name, number, position, logs[number]) for number in logs}
         if self._client is not None:
             await create_topic(self._client, self._source.name_here(name), topic.partitions, self._admin, name)
-            place = place | {COPY_ID: await copy_id(self._client, self._source.name_here(name))}
+            position = position | {COPY_ID: await copy_id(self._client, self._source.name_here(name))}
         self._consumer.incremental_assign([TopicPartition(name, *each) for each in offsets.items()])
-        place = place | {str(number): offset for number, offset in offsets.items()} | {ID: topic.id}
-        self._places = self._places | {name: place}
+        position = position | {str(number): offset for number, offset in offsets.items()} | {ID: topic.id}
+        self._positions = self._positions | {name: position}
         self._assigned[name] = topic.partitions
         self._behind |= {(name, number) for number in logs}
 
-    async def _has_lost_copy(self, client: Client, name: str, place: dict[str, Any]) -> bool:
+    async def _has_lost_copy(self, client: Client, name: str, position: dict[str, Any]) -> bool:
         """Return whether a topic's copy was deleted. Raises ConfigError if another one has records already."""
         here = self._source.name_here(name)
         found = await copy_id(client, here)
         if found is None:
             return True
-        if place.get(COPY_ID, found) == found:
+        if position.get(COPY_ID, found) == found:
             return False
         async with client.consumer(here) as consumer:
             async for _ in consumer.read_to_end():
@@ -296,9 +298,9 @@ class _Reading:
                 )
         return True
 
-    def _first_offset(self, name: str, number: int, place: dict[str, Any], offsets: range) -> int:
+    def _first_offset(self, name: str, number: int, position: dict[str, Any], offsets: range) -> int:
         """Return where to read a partition. Raises ConfigError if its log does not have that offset."""
-        offset: int = place.get(str(number), 0 if ID in place else offsets.start)
+        offset: int = position.get(str(number), 0 if ID in position else offsets.start)
         again = f"copy all topics again: ottla connect offsets {self._source.connector_name or 'NAME'} --reset"
         if offset > offsets.stop:
             raise ConfigError(

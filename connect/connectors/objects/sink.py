@@ -15,7 +15,7 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from ottla.client import ConfigError
 
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, DestinationError, Record
+from ...model import Bad, Batch, Columns, DestinationError, Record, TopicPartition
 from ...secrets import Secret
 from ..rows import line_of
 from .store import connected
@@ -30,7 +30,6 @@ DAY_MS = 86_400_000
 TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
 """The years 1 to 9999."""
 NAME_BYTES_MAX = 1024
-Place = tuple[str, int]
 
 
 class ObjectSink(Sink):
@@ -72,11 +71,11 @@ class ObjectSink(Sink):
         self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000
         self._end_name = AZURE_END if self.url.lower().startswith("az:") else END
-        self._ends: dict[Place, int] = {}
+        self._ends: dict[TopicPartition, int] = {}
 
-    async def write(self, batch: Batch) -> Mapping[Place, int]:
+    async def write(self, batch: Batch) -> Mapping[TopicPartition, int]:
         """See Sink.write."""
-        written: dict[Place, int] = {}
+        written: dict[TopicPartition, int] = {}
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
             place, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"

@@ -144,9 +144,7 @@ class Reader:
     async def piece(self, table: Table, state: TableState, on_asked: Callable[[], object]) -> Piece:
         """Read the next piece. ``on_asked`` is called when the server is asked for its rows. Raises Blocked."""
         await self._check_writers(table, state)
-        async with self._locked(table) as now:
-            if _shape(now) != _shape(table):
-                raise TableChanged(f"the migration of {table}")
+        async with self._locked(table, is_unchanged=True):
             status = await read_status(self._session)
             conditions = await self._conditions(table, state.copies[0])
             count = self._counts.get((str(table), True), min(ROWS, FIRST_ROWS))
@@ -158,9 +156,7 @@ class Reader:
 
     async def sample(self, table: Table, count: int) -> Piece:
         """Read the first rows of a table, and change nothing. Raises Blocked."""
-        async with self._locked(table) as now:
-            if _shape(now) != _shape(table):
-                raise TableChanged(f"the migration of {table}")
+        async with self._locked(table, is_unchanged=True):
             rows, _ = await self._rows(table, await self._conditions(table, WHOLE), None, count)
             return Piece(table, await read_status(self._session), 0, rows, None)
 
@@ -203,8 +199,11 @@ class Reader:
         return [doc and dict(zip(names, msgspec.json.decode(doc), strict=True)) for (doc,) in found]
 
     @asynccontextmanager
-    async def _locked(self, table: Table) -> AsyncIterator[Table]:
-        """Begin a transaction in which no migration can change a table, and yield its definition. Raises Blocked."""
+    async def _locked(self, table: Table, *, is_unchanged: bool = False) -> AsyncIterator[Table]:
+        """Begin a transaction in which no migration can change a table, and yield its definition.
+
+        Raises Blocked, with ``is_unchanged`` also if that is not the definition of ``table``.
+        """
         session, oid = self._session, table.entry.oid
         try:
             async with session.transaction(str(table)):
@@ -213,7 +212,7 @@ class Reader:
                     raise TableChanged(f"the migration of {table}")
                 await session.execute(sql.SQL("SELECT FROM {} LIMIT 0").format(sql.SQL(name)))
                 now = self._selection.one(await read_tables(session, with_oid(oid), self._publication), oid)
-                if now is None or now.entry.key is None:
+                if now is None or now.entry.key is None or (is_unchanged and _shape(now) != _shape(table)):
                     raise TableChanged(f"the migration of {table}")
                 await self._types.load((column.type, column.modifier) for column in now.columns)
                 if schemas := [each for each in now.entry.key.operator_schemas if each != "pg_catalog"]:

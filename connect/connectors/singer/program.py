@@ -9,7 +9,6 @@ import tempfile
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -17,18 +16,15 @@ import msgspec
 
 from ottla.client import ConfigError
 
+from ...tasks.encoding import exact_number
+
 log = logging.getLogger("ottla.connect")
 
 LINE_BYTES_MAX = 16 << 20
 LAST_LINES = 5
 
 
-def _number(text: str) -> float | Decimal:
-    """Return a number as a float if that is written with the same digits."""
-    return number if repr(number := float(text)) == text else Decimal(text)
-
-
-OBJECTS = msgspec.json.Decoder(dict[str, Any], float_hook=_number)
+OBJECTS = msgspec.json.Decoder(dict[str, Any], float_hook=exact_number)
 """Reads JSON objects whose numbers keep their digits."""
 
 

@@ -52,10 +52,10 @@ def rowid_name(database: sqlite3.Connection, table: str) -> str | None:
 
 
 class NewRows:
-    """One step of reading, within one transaction. ``place`` is the expression that orders the rows."""
+    """One step of reading, within one transaction. ``cursor_sql`` is the expression that orders the rows."""
 
-    def __init__(self, database: sqlite3.Connection, table: str, place: str, warn: Callable[[str], None]) -> None:
-        self._database, self._table, self._place, self._warn = database, table, place, warn
+    def __init__(self, database: sqlite3.Connection, table: str, cursor_sql: str, warn: Callable[[str], None]) -> None:
+        self._database, self._table, self._cursor_sql, self._warn = database, table, cursor_sql, warn
         self._anchors: list[Anchor] = []
         self._count: int | None = None
 
@@ -64,16 +64,18 @@ class NewRows:
         return self._database.execute(query, arguments).fetchone()[0]
 
     def _rows(self, condition: str, *arguments: Any, extra: str = "0") -> Iterator[tuple[Any, Any, Row]]:
-        """Yield the place of each row, the value of ``extra``, and the row."""
-        query = f"SELECT {self._place}, {extra}, * FROM {quoted(self._table)} WHERE {condition}"
+        """Yield the cursor value of each row, the value of ``extra``, and the row."""
+        query = f"SELECT {self._cursor_sql}, {extra}, * FROM {quoted(self._table)} WHERE {condition}"
         with closing(self._database.execute(query, arguments)) as cursor:
             names = [about[0] for about in cursor.description[2:]]
             for values in cursor:
                 yield values[0], values[1], dict(zip(names, map(_finite, values[2:]), strict=True))
 
     def _is_intact(self, anchor: Anchor) -> bool:
-        _, place, digest, width = anchor
-        return any(_digest([*row.values()][:width]) == digest for *_, row in self._rows(f"{self._place} = ?", place))
+        _, cursor, digest, width = anchor
+        return any(
+            _digest([*row.values()][:width]) == digest for *_, row in self._rows(f"{self._cursor_sql} = ?", cursor)
+        )
 
     def _add_anchors(self, rows: list[tuple[Any, Row]]) -> None:
         first = self._anchors[-1][0] + 1 if self._anchors else 0
@@ -83,15 +85,15 @@ class NewRows:
             return last - number < RECENT or number % (1 << (last - number).bit_length() - 1) == 0
 
         self._anchors = [anchor for anchor in self._anchors if is_kept(anchor[0])] + [
-            [number, place, _digest([*row.values()]), len(row)]
-            for number, (place, row) in enumerate(rows, first)
+            [number, cursor, _digest([*row.values()]), len(row)]
+            for number, (cursor, row) in enumerate(rows, first)
             if is_kept(number)
         ]
 
     def _adopt(self, last: Any) -> None:
         """Make anchors of the rows that an earlier release has read."""
-        found = self._rows(f"{self._place} <= ? ORDER BY {self._place} DESC LIMIT {RECENT}", last)
-        self._add_anchors([(place, row) for place, _, row in found][::-1])
+        found = self._rows(f"{self._cursor_sql} <= ? ORDER BY {self._cursor_sql} DESC LIMIT {RECENT}", last)
+        self._add_anchors([(cursor, row) for cursor, _, row in found][::-1])
 
     def _has_grown(self, count: int) -> bool:
         """Whether there are more rows before the position than were read. Otherwise their count is noted."""
@@ -109,19 +111,19 @@ class NewRows:
         valid = None if last is None else self._valid_rowid(last, is_released=isinstance(position, int))
         if valid != last:
             self._count = None
-            if self._value("count(*)", f"{self._place} BETWEEN ? AND ?", _after(valid), last):
+            if self._value("count(*)", f"{self._cursor_sql} BETWEEN ? AND ?", _after(valid), last):
                 self._warn(f"rows of {self._table} up to the rowid {last} have changed, so they are read again")
         if valid is not None and (counts or self._count is None):
             count = self._database.execute(f"SELECT count(*) FROM {quoted(self._table)}").fetchone()[0]
-            if self._has_grown(count - self._value("count(*)", f"{self._place} > ?", valid)):
+            if self._has_grown(count - self._value("count(*)", f"{self._cursor_sql} > ?", valid)):
                 valid = None
         if valid is None:
             self._anchors, self._count = [], 0
-        condition = f"{self._place} {'>=' if valid is None else '>'} ? ORDER BY {self._place}"
+        condition = f"{self._cursor_sql} {'>=' if valid is None else '>'} ? ORDER BY {self._cursor_sql}"
         rows: list[tuple[Any, Row]] = []
         size = 0
-        for place, _, row in self._rows(condition, _after(None) if valid is None else valid):
-            rows.append((place, row))
+        for cursor, _, row in self._rows(condition, _after(None) if valid is None else valid):
+            rows.append((cursor, row))
             size += _size(row)
             if len(rows) == ROWS_AT_ONCE or size >= BYTES_AT_ONCE:
                 break
@@ -137,12 +139,12 @@ class NewRows:
         is_reserved = self._sequence() >= last
         if is_released:
             self._adopt(last)
-            return last if is_reserved or self._value("count(*) > 0", f"{self._place} >= ?", last) else None
+            return last if is_reserved or self._value("count(*) > 0", f"{self._cursor_sql} >= ?", last) else None
         is_changed = not is_reserved
         while self._anchors and not self._is_intact(self._anchors[-1]):
-            is_changed |= self._value("count(*) > 0", f"{self._place} = ?", self._anchors.pop()[1])
+            is_changed |= self._value("count(*) > 0", f"{self._cursor_sql} = ?", self._anchors.pop()[1])
         if not self._anchors:  # AUTOINCREMENT begins again in a table that was dropped and created
-            is_changed |= self._value("count(*) > 0", f"{self._place} <= ?", last)
+            is_changed |= self._value("count(*) > 0", f"{self._cursor_sql} <= ?", last)
         if not is_changed:
             return last
         return self._anchors[-1][1] if self._anchors else None
@@ -160,32 +162,34 @@ class NewRows:
         value, seen = self._valid_value(position, counts) if position else (None, set[str]())
         if value is None:
             self._anchors, self._count = [], 0
-        if counts and self._value("count(*)", f"{self._place} IS NULL"):
-            self._warn(f"rows of {self._table} in which {self._place} is NULL are not read")
-        since = f"{self._place} IS NOT NULL AND ? IS NULL" if value is None else f"{self._place} >= ?"
+        if counts and self._value("count(*)", f"{self._cursor_sql} IS NULL"):
+            self._warn(f"rows of {self._table} in which {self._cursor_sql} is NULL are not read")
+        since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
         rows: list[tuple[Any, Row]] = []
         present: set[str] = set()  # the rows that have the value now
         equal: Counter[str] = Counter()
         begin, size, passed = value, 0, 0
-        for place, is_same, row in self._rows(
-            f"{since} ORDER BY {self._place}", value, value, extra=f"{self._place} = ?"
+        for cursor, is_same, row in self._rows(
+            f"{since} ORDER BY {self._cursor_sql}", value, value, extra=f"{self._cursor_sql} = ?"
         ):
-            if isinstance(place, bytes) or place != _finite(place):
-                raise ConfigError(f"{self._place} of {self._table} is {place!r:.100}.", hint="Use numbers or texts.")
-            if place != value and not (is_same and value == begin):
-                value, passed, seen, present, equal = place, passed + len(present), set(), set(), Counter()
+            if isinstance(cursor, bytes) or cursor != _finite(cursor):
+                raise ConfigError(
+                    f"{self._cursor_sql} of {self._table} is {cursor!r:.100}.", hint="Use numbers or texts."
+                )
+            if cursor != value and not (is_same and value == begin):
+                value, passed, seen, present, equal = cursor, passed + len(present), set(), set(), Counter()
             digest = _digest(row)
             equal[digest] += 1
             digest += f"-{equal[digest]}" if equal[digest] > 1 else ""
             present.add(digest)
             if digest not in seen:
-                rows.append((place, row))
+                rows.append((cursor, row))
                 size += _size(row)
                 if len(rows) == ROWS_AT_ONCE or size >= BYTES_AT_ONCE:
                     present |= seen
                     break
         if len(present) > SAME_MAX:
-            why = f"over {SAME_MAX} rows of {self._table} have {self._place} = {value!r:.100}."
+            why = f"over {SAME_MAX} rows of {self._table} have {self._cursor_sql} = {value!r:.100}."
             raise ConfigError(why, hint="Use a finer column.")
         if not rows and position is None:
             return [], None
@@ -200,7 +204,7 @@ class NewRows:
 
     def _valid_value(self, position: Any, counts: bool) -> tuple[Any, set[str]]:
         """Return the value up to which all rows were read, and the digests of the rows that have it."""
-        value, seen, before = position["value"], set(position["seen"]), f"{self._place} < ?"
+        value, seen, before = position["value"], set(position["seen"]), f"{self._cursor_sql} < ?"
         self._anchors, self._count = list(position.get("anchors", ())), position.get("count")
         if value is None:
             return None, set()
@@ -213,9 +217,11 @@ class NewRows:
             self._anchors = []
         if (counts or self._count is None) and self._has_grown(self._value("count(*)", before, value)):
             return None, set()
-        if counts and not self._value("count(*) > 0", f"{self._place} >= ?", value):  # later rows may have lower values
-            value = self._value(f"max({self._place})")
-            digests = Counter(_digest(row) for *_, row in self._rows(f"{self._place} = ?", value))
+        if counts and not self._value(
+            "count(*) > 0", f"{self._cursor_sql} >= ?", value
+        ):  # later rows may have lower values
+            value = self._value(f"max({self._cursor_sql})")
+            digests = Counter(_digest(row) for *_, row in self._rows(f"{self._cursor_sql} = ?", value))
             seen = {
                 digest + (f"-{n}" if n > 1 else "") for digest, count in digests.items() for n in range(1, count + 1)
             }

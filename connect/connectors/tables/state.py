@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from ...model import Columns
+from ...model import Columns, TopicPartition
 from .destination import Change, Database, Name, TableError
 from .records import Run
 
@@ -31,8 +31,6 @@ AT_ONCE = 100
 _STORE = (
     f"INSERT INTO {OFFSETS} VALUES (?, ?, ?, ?) ON CONFLICT (sink, topic, number) DO UPDATE SET next = excluded.next"
 )
-
-Place = tuple[str, int]
 
 
 class Fact(IntEnum):
@@ -155,7 +153,7 @@ class Positions:
         """Let all partitions of a topic start from their beginning."""
         await database.query(f"UPDATE {OFFSETS} SET next = 0 WHERE sink = ? AND topic = ?", self._sink(topic_id), topic)
 
-    async def store(self, database: Database, ends: Mapping[Place, int], ids: Mapping[str, str]) -> None:
+    async def store(self, database: Database, ends: Mapping[TopicPartition, int], ids: Mapping[str, str]) -> None:
         """Store how far each partition is written. Raises TableError if something else has moved a position."""
         for topic in sorted({topic for topic, _ in ends}):
             topic_id = ids.get(topic, "")

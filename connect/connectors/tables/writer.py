@@ -24,7 +24,7 @@ import msgspec
 from ottla.client import ConfigError
 
 from ...connector import Sink
-from ...model import Bad, Batch, Record
+from ...model import Bad, Batch, Record, TopicPartition
 from ...table_headers import KEY
 from ..rows import described
 from .applying import Applier, ChangeError
@@ -40,7 +40,6 @@ from .state import (
     Fact,
     Facts,
     Pending,
-    Place,
     Positions,
     advance_generations,
     current,
@@ -144,9 +143,9 @@ class Writer:
         is_restored = table is not None and facts.get(Fact.OFFSETS_ID, *about) != self.offsets_id
         return bool(known) and known != (table and table.id) and not is_restored
 
-    async def offsets(self, partitions: Iterable[Place]) -> dict[Place, int]:
+    async def offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         """See Sink.offsets. A topic starts from its beginning if one of its tables was dropped."""
-        wanted, found = set(partitions), dict[Place, int]()
+        wanted, found = set(partitions), dict[TopicPartition, int]()
         for topic in sorted({topic for topic, _ in wanted}):
             topic_id = self.sink.topic_ids.get(topic, "")
             async with self.database.transaction():
@@ -192,7 +191,9 @@ class Writer:
         for name in list(self.pending):
             await self._commit({name: []}, {}, {})
 
-    async def _commit(self, tables: Mapping[Name, list[Run]], ends: Mapping[Place, int], routes: Routes) -> None:
+    async def _commit(
+        self, tables: Mapping[Name, list[Run]], ends: Mapping[TopicPartition, int], routes: Routes
+    ) -> None:
         is_exclusive = any(self._canonical(name) in self.pending for name in tables)
         while True:
             writes = [_TableWrite(self, name, is_exclusive, routes) for name in sorted(tables)]
