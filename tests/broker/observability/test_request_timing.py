@@ -352,8 +352,10 @@ def test_every_request_of_the_sdk_can_be_logged():
 def test_requests_of_the_sdk_that_a_quota_delays():
     with cluster() as servers, sync.connect(servers) as client:
         client.admin.create_topic("t", partitions=1)
-        client.admin.set_quota({"produce": 20_000}, user="*")
         with client.producer() as producer:
+            producer.send("t", b"")
+            producer.flush()  # the partition has a leader now, so the next request is not sent twice
+            client.admin.set_quota({"produce": 20_000}, user="*")
             producer.send("t", os.urandom(204_000))  # 2 % more than a client may send at once
         counts = samples(servers, "ottla_request_phase_seconds_count", "protocol", "api", "phase")
     assert counts["sdk", "produce", "throttle"] == 1
