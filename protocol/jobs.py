@@ -46,11 +46,17 @@ class SettledJobs(Message):
 
 
 class SettleJobsRequest(Message, tag="settle_jobs"):
-    """Settle jobs of partitions that the asked broker leads."""
+    """Settle jobs of partitions that the asked broker leads.
+
+    All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes those in a response which the
+    worker has not read yet, because its event loop is blocked. A broker of level 2 ignores both fields.
+    """
 
     group_id: GroupId
     topic_id: TopicId
     settled: Annotated[tuple[SettledJobs, ...], msgspec.Meta(max_length=JOBS_MAX)]
+    member_id: MemberId = ""
+    renewed_partitions: Annotated[tuple[Int32, ...], Many] = ()
 
 
 class SettleJobsResponse(Message, tag="settle_jobs"):

@@ -107,9 +107,17 @@ class Queues:
 
     async def release(self, keys: Iterable[SharePartitionKey], member: str) -> None:
         """Give up the jobs that a member still has, because it leaves. This counts as an attempt."""
+        await self._settle_all(keys, member, Settled.RETRY, "its worker has left")
+
+    async def renew(self, keys: Iterable[SharePartitionKey], member: str) -> None:
+        """Renew all locks of a member."""
+        if member:  # locks that were loaded from the share coordinator have no member
+            await self._settle_all(keys, member, Settled.RENEW)
+
+    async def _settle_all(self, keys: Iterable[SharePartitionKey], member: str, how: Settled, reason: str = "") -> None:
         said = [
-            Said(key, offset, offset, Settled.RETRY, member=member, reason="its worker has left")
-            for key in keys
+            Said(key, offset, offset, how, member=member, reason=reason)
+            for key in dict.fromkeys(keys)
             if (served := self._served.get(key)) is not None and served.jobs is not None
             for offset, job in served.jobs.in_hand()
             if job.member == member

@@ -92,7 +92,8 @@ class Crew:
         jobs = [job for worker in list(self._workers) for job in worker.jobs()]
         for rank, topic in enumerate(self._topics):
             locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.settling[rank].unanswered)
-            yield Held(topic.name, self._group, list(locks), self.lock_s, self.taking.waits(rank))
+            waits, renewals = self.taking.waits(rank), self.taking.pending_renewals(rank)
+            yield Held(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
 
     def _wanted(self) -> int:
         return sum([max(0, worker.wanted()) for worker in self._workers])

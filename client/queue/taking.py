@@ -18,6 +18,7 @@ from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, split_batches
 from ottla.protocol.jobs import (
+    SettleJobsRequest,
     StopWaitingRequest,
     TakeJobsRequest,
     TakeJobsResponse,
@@ -131,6 +132,15 @@ class Taking:
         """Return the brokers and ids of the requests that wait for jobs of a topic."""
         leaders = (leader for leader in list(self._leaders.values()) if leader.source.rank == rank)
         return [(leader.source.broker, wait_id) for leader in leaders if (wait_id := leader.wait_id)]
+
+    def pending_renewals(self, rank: int) -> list[tuple[BrokerId, SettleJobsRequest]]:
+        """Return requests that renew the locks in the responses that have not been read, each with its broker."""
+        topic_id = self._topics[rank].topic_id
+        return [
+            (leader.source.broker, SettleJobsRequest(self._group, topic_id, (), self._member, tuple(leader.partitions)))
+            for leader in list(self._leaders.values())
+            if leader.source.rank == rank and leader.is_asked
+        ]
 
     async def all_answered(self) -> None:
         """Return when everything that was said of jobs until now is answered."""

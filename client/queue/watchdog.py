@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId
-from ottla.protocol.jobs import RENEW, StopWaitingRequest
+from ottla.protocol.jobs import RENEW, SettleJobsRequest, StopWaitingRequest
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
@@ -32,13 +32,17 @@ REQUEST_S = 5.0
 
 
 class Held(NamedTuple):
-    """The locks of one group in one topic. ``waits`` has the requests that wait for jobs, by broker and id."""
+    """The locks of one group in one topic. ``waits`` has the requests that wait for jobs, by broker and id.
+
+    ``renewals`` renew the locks that only the brokers know yet, because the responses have not been read.
+    """
 
     topic: str
     group: str
     locks: list[Lock]
     lock_s: float
     waits: list[tuple[BrokerId, int]]
+    renewals: list[tuple[BrokerId, SettleJobsRequest]]
 
 
 class Watchdog(threading.Thread):
@@ -59,7 +63,7 @@ class Watchdog(threading.Thread):
     def _snapshot(self) -> list[Held]:
         while True:
             with suppress(RuntimeError):  # the loop has changed a collection meanwhile
-                return [held for held in self._held() if held.locks or held.waits]
+                return [held for held in self._held() if held.locks or held.waits or held.renewals]
 
     def run(self) -> None:
         """See Thread.run."""
@@ -113,3 +117,6 @@ async def _renew(cluster: Cluster, held: Held) -> None:
             with suppress(OttlaError):  # then the waiting request has failed, too
                 connection = await cluster.connection(broker, "fetch")
                 await connection.request(StopWaitingRequest(wait_id), timeout_s=REQUEST_S)
+        for broker, request in held.renewals:
+            connection = await cluster.connection(broker, "main")
+            await connection.request(request, timeout_s=REQUEST_S)

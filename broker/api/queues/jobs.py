@@ -54,6 +54,8 @@ class JobsApi:
             case TakeJobsRequest():
                 return await self._take(request, bytes_max)
             case SettleJobsRequest():
+                keys = (SharePartitionKey(request.group_id, request.topic_id, n) for n in request.renewed_partitions)
+                await self.queues.renew(keys, request.member_id)
                 errors = await self.queues.settle(_said(request))
                 return SettleJobsResponse(errors), []
             case StopWaitingRequest():

@@ -18,7 +18,6 @@ from .test_queue import client as client, dead_letters, put, servers as servers
 ATTEMPTS = 3
 KINDS = ("asyncio", "blocking", "function", "processes")
 FILE = mixed_jobs.__file__
-FATAL_JOBS = [f"{kind}-0" for kind in FATAL]
 
 
 class Workers:
@@ -75,10 +74,15 @@ async def left(client, topic) -> int:
 @pytest.mark.by_day(seed=2)
 @pytest.mark.parametrize("seed", range(12))
 async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client, servers, tmp_path, seed):
-    """With odd seeds, some jobs kill the process that runs them."""
+    """With odd seeds, one job kills the process that runs it.
+
+    A second such job is not suspected at its first attempts, so it could kill a worker that has just got the last
+    attempt of any other job.
+    """
     chance, topic, has_crashes = random.Random(seed), f"rolling-{seed}", seed % 2
     good = [f"{chance.choice(GOOD)}-{number}" for number in range(40)] + ["blocking-0", "forking-0", "forking-1"]
-    bad = [f"{kind}-0" for kind in FAILING + FATAL * has_crashes]
+    fatal = f"{FATAL[seed // 2 % len(FATAL)]}-0"
+    bad = [f"{kind}-0" for kind in FAILING] + [fatal] * has_crashes
     jobs = chance.sample(good + bad, len(good + bad))
     configs = {"share.delivery.count.limit": ATTEMPTS, "share.record.lock.duration.ms": 1_500}
     await put(client, topic, *(job.encode() for job in jobs), **configs)
@@ -113,7 +117,7 @@ async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client,
     assert set(done) == set(good), workers.errors.read_text()[-3000:]
     assert sorted(record.value.decode() for record in await dead_letters(client, topic, len(bad))) == sorted(bad)
     if has_crashes:  # a worker may die with a job that it has not begun
-        assert all(tries[job] == sorted(set(tries[job])) and tries[job][-1] == ATTEMPTS for job in FATAL_JOBS)
+        assert tries[fatal] == list(range(1, ATTEMPTS + 1))
         assert all(len(tries[job]) == len(set(tries[job])) <= ATTEMPTS for job in jobs)
     else:
         assert tries == {job: [1] if job in good else list(range(1, ATTEMPTS + 1)) for job in jobs}

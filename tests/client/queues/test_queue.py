@@ -28,8 +28,8 @@ async def client(servers):
         yield connected
 
 
-async def put(client, topic, *values, **configs):
-    await client.admin.create_topic(topic, partitions=3)
+async def put(client, topic, *values, partitions=3, **configs):
+    await client.admin.create_topic(topic, partitions=partitions)
     group = {"share.retry.delay.ms": 0, "share.retry.delay.max.ms": 0, **configs}
     await alter_group_configs(client.cluster, topic, group)
     async with client.producer() as producer:

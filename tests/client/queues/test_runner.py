@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import pairwise
 
 import pytest
@@ -167,6 +167,34 @@ async def test_a_handler_that_blocks_the_loop_keeps_all_locks_and_is_named(clien
     assert any(
         message.startswith("resize (") and "has blocked the event loop" in message for message in caplog.messages
     )
+
+
+async def test_a_job_that_is_delivered_while_the_loop_is_blocked_keeps_its_lock(client, servers):
+    await put(client, "unread", b"slow", partitions=1, **ONE_SECOND_LOCKS)
+    calls = []
+
+    async def handler(job):
+        calls.append((job.value, job.attempt))
+        if job.value == b"slow":
+            while not queue._crew.taking.waits(0):
+                await asyncio.sleep(0.01)
+            await client.admin.describe_queue("unread", "unread")  # so the waiting request has been sent
+            sending = threading.Thread(target=send)
+            sending.start()
+            sending.join()
+            time.sleep(3)  # noqa: ASYNC251 - longer than the lock and the broker's allowance
+
+    def send():
+        producer.send("unread", b"unread")
+        producer.flush()
+
+    with ExitStack() as stack:
+        other = await asyncio.to_thread(lambda: stack.enter_context(sync.connect(servers)))
+        producer = await asyncio.to_thread(lambda: stack.enter_context(other.producer()))
+        async with client.queue("unread", group="unread") as queue:
+            await queue.run(handler, limit=2)
+        await asyncio.to_thread(stack.close)
+    assert (calls, queue.outcomes.unconfirmed) == ([(b"slow", 1), (b"unread", 1)], 0)
 
 
 async def test_jobs_begin_no_faster_than_the_rate(client):
