@@ -273,3 +273,11 @@ async def test_without_credentials_nobody_asks_the_machines_cloud(
     with pytest.raises(ConfigError, match="credentials need"):
         await configured(ObjectSink, {"url": url, "credentials": credentials}).open()
     assert made == [], "a store without credentials would ask for some"
+
+
+async def test_the_limit_of_a_name_includes_the_folder(settings: dict[str, Any]) -> None:
+    with pytest.raises(ConfigError, match="1024 bytes"):
+        await opened(settings | {"url": f"s3://archive/{'é' * 500}"})
+    sink = await opened(settings | {"url": f"s3://archive/{'x' * 900}"})
+    with pytest.raises(Bad, match="no valid name"):
+        await sink.write(Batch([Record("t" * 200, b"v", partition=0, offset=0)]))

@@ -69,6 +69,10 @@ class ObjectSink(Sink):
             if part not in self.name:
                 raise ConfigError(f"name needs {part}, so that no two objects have the same one.")
         self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
+        folder = getattr(self._store, "prefix", None)
+        self._name_bytes_max = NAME_BYTES_MAX - (len(f"{folder}/".encode()) if folder else 0)
+        if len(self._name("t", 0, 0, 0).encode()) > self._name_bytes_max:
+            raise ConfigError(f"name and the folder in url make names of more than {NAME_BYTES_MAX} bytes.")
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000
         self._end_name = AZURE_END if self.url.lower().startswith("az:") else END
         self._ends: dict[TopicPartition, int] = {}
@@ -95,7 +99,7 @@ class ObjectSink(Sink):
             record = next(record for record in records if (record.timestamp_ms or 0) not in TIMES_MS)
             raise Bad(record, f"the timestamp {record.timestamp_ms} has no date")
         name = self._name(*place, 0, 0)
-        if columns.topic in ("", ".", "..") or len(name.encode()) > NAME_BYTES_MAX:
+        if columns.topic in ("", ".", "..") or len(name.encode()) > self._name_bytes_max:
             raise Bad(next(records), f"the topic {columns.topic!r:.100} makes no valid name of an object")
         if self.format == "values":
             lines = [value or b"" for value in columns.values]
