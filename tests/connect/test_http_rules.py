@@ -1,13 +1,17 @@
 """The connectors for HTTP follow its rules: redirects, statuses, Retry-After, paging, headers and signatures."""
 
 import asyncio
+import gzip
 import hmac
 import io
 import time
+import zlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
+import cramjam
 import pytest
 from aiohttp import ClientSession, web
 
@@ -41,7 +45,7 @@ class Server:
         self.headers.append(request.headers)
         found = self.responses.get(request.raw_path, {})
         if isinstance(found, tuple):
-            return web.Response(status=found[0], headers=found[1], text="[1]")
+            return web.Response(status=found[0], headers=found[1], body=found[2] if found[2:] else b"[1]")
         return web.Response(body=found) if isinstance(found, bytes) else web.json_response(found)
 
 
@@ -238,12 +242,13 @@ async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryLedger]]:
     source: Any = configured(HttpSource, {"topic": "t", "listen": address} | settings)
     task = asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())
 
-    async def post(body: bytes, header: bytes = b"X-A: b") -> int:
-        if len(body) > 1000:
+    async def post(body: bytes, header: bytes = b"X-A: b", path: bytes = b"/") -> int:
+        if len(body) > 10_000:
             async with ClientSession() as client, client.post(f"http://{address}/", data=io.BytesIO(body)) as answer:
                 return answer.status
         reader, writer = await asyncio.open_connection(*address.split(":"))
-        writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n%s\r\n\r\n%s" % (len(body), header, body))
+        writer.write(b"POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n" % (path, len(body)))
+        writer.write(b"%s\r\n\r\n%s" % (header, body))
         status = int((await reader.readline()).split()[1])
         writer.close()
         await writer.wait_closed()
@@ -301,3 +306,126 @@ async def test_webhooks_need_their_signature(monkeypatch: pytest.MonkeyPatch) ->
 async def test_wrong_settings_are_named(kind: Any, settings: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         await configured(kind, settings).open()
+
+
+async def test_urls_keep_their_encoding(server: Server) -> None:
+    async with opened(HttpSink, url=f"{server.origin}/x/../é/{{key}}?k={{key}}&sig=%2F%3A&p=5%") as sink:
+        await sink.write(one(b"a;b/c"))
+    assert server.requests[0][1] == "/%C3%A9/a%3Bb%2Fc?k=a%3Bb%2Fc&sig=%2F%3A&p=5%25"
+    server.responses = {"/": {"items": [1], "next": "a;b"}, "/a%3Bb": {"items": [2]}}
+    assert await poll(f"{server.origin}/{{cursor}}", **PAGED) == [b"1", b"2"]
+
+
+async def test_a_link_keeps_its_encoding_beside_a_secret(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TOKEN", "s3cr3t+t0/ken")
+    server.responses = {
+        "/a?key=s3cr3t+t0/ken": (200, {"Link": "</b?key=s3cr3t%2Bt0%2Fken&t=%2F%3A%20>; rel=next"}),
+        "/b?t=%2F%3A%20&key=s3cr3t+t0/ken": [2],
+    }
+    ledger = MemoryLedger()
+    assert await poll(f"{server.origin}/a?key=${{env:TOKEN}}", ledger, link_header=True) == [b"1", b"2"]
+    assert b"s3cr3t" not in b"".join(ledger.stored.values())
+
+
+@pytest.mark.parametrize(
+    "link",
+    [
+        "</b>; REL=NEXT",
+        '</z>; rel=next; anchor="/other", </z>; rel=next; anchor="#part", </b>; anchor="/a"; rel=next',
+        '</z>; title="a\\", </z>; rel=next"; rel=prev; rel=next, </b>; crossorigin; rel = "next"',
+        f"</b>; title={'x' * 9000}; rel=next",
+    ],
+    ids=["case", "anchor", "quotes", "long"],
+)
+async def test_links_are_parsed_by_their_grammar(server: Server, link: str) -> None:
+    server.responses = {"/a": (200, {"Link": link}), "/b": [2]}
+    assert await poll(f"{server.origin}/a", link_header=True) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(("first", "second"), [("/a", None), ("/b", "/b#top"), ("/b", "/a")])
+async def test_a_link_to_a_page_that_was_read_repeats_nothing(server: Server, first: str, second: str | None) -> None:
+    server.responses = {"/a": {"v": [1], "@odata.nextLink": first}, "/b": {"v": [2], "@odata.nextLink": second}}
+    ledger = MemoryLedger()
+    for _ in range(2):
+        found = await poll(f"{server.origin}/a", ledger, items="v", next_url="@odata.nextLink")
+        assert found == ([b"1", b"2"] if second else [b"1"])
+
+
+@pytest.mark.parametrize(
+    ("response", "settings", "message"),
+    [
+        ((200, {"Link": '/b; rel="next"'}), {"link_header": True}, "not of the form"),
+        ({"next": {"href": "/b"}}, {"next_url": "next"}, "has no text"),
+        ((206, {}), {}, "206"),
+    ],
+)
+async def test_an_unusable_page_is_not_the_last_one(server: Server, response: Any, settings: Any, message: str) -> None:
+    server.responses["/a"] = response
+    with pytest.raises(RuntimeError, match=message):
+        await poll(f"{server.origin}/a", **settings)
+
+
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-8"])
+async def test_a_declared_charset_counts_after_utf8(server: Server, encoding: str) -> None:
+    server.responses["/"] = 200, {"Content-Type": "application/json; charset=iso-8859-1"}, '["é"]'.encode(encoding)
+    assert await poll(f"{server.origin}/") == ["é".encode()]
+
+
+async def test_a_redirect_waits_for_retry_after(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses = []
+
+    async def sleep(seconds: float) -> None:
+        pauses.append((seconds, len(server.requests)))
+
+    monkeypatch.setattr("ottla.connect.connectors.http.session.asyncio", SimpleNamespace(sleep=sleep))
+    server.responses["/in"] = 307, {"Location": "/new", "Retry-After": "120"}
+    async with opened(HttpSink, url=f"{server.origin}/in") as sink:
+        await sink.write(one())
+    assert (pauses, len(server.requests)) == ([(120, 1)], 2)
+
+
+@pytest.mark.parametrize(
+    ("response", "error"),
+    [((409, {"Retry-After": "120"}), DestinationError), ((409, {}), Bad), ((423, {}), RuntimeError)],
+)
+async def test_a_temporary_conflict_makes_no_dead_letter(server: Server, response: Any, error: Any) -> None:
+    server.responses["/in"] = response
+    async with opened(HttpSink, url=f"{server.origin}/in") as sink:
+        with pytest.raises(error):
+            await sink.write(one())
+
+
+@pytest.mark.parametrize(
+    ("coding", "compress"),
+    [
+        (b"gzip", gzip.compress),
+        (b"X-Gzip", lambda data: gzip.compress(data[:9]) + gzip.compress(data[9:])),
+        (b"deflate", zlib.compress),
+        (b"deflate", lambda data: zlib.compress(data, wbits=-15)),
+        (b"br", lambda data: bytes(cramjam.brotli.compress(data, level=1))),
+        (b"zstd", lambda data: bytes(cramjam.zstd.compress(data))),
+    ],
+)
+@limited
+async def test_a_compressed_webhook_is_stored_whole_or_refused(coding: bytes, compress: Any) -> None:
+    content = bytes(range(256))
+    bodies = compress(content)[:-12], b"junk", compress(bytes(2 << 20)), compress(content)
+    async with webhook() as (post, ledger):
+        assert [await post(body, b"Content-Encoding: " + coding) for body in bodies] == [400, 400, 413, 204]
+    assert [(record.value, record.headers) for record in ledger.records] == [(content, ())]
+
+
+@limited
+async def test_a_webhook_keeps_an_unknown_coding_and_the_named_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KEY", "k3y-k3y")
+    async with webhook(query=["event"], token="${env:KEY}") as (post, ledger):
+        headers = b"Content-Encoding: snappy\r\nAuthorization: bearer k3y-k3y"
+        assert await post(b"a", headers, b"/?event=a+%E9&code=1") == 204
+    assert ledger.records[0].headers == (("query.event", b"a \xe9"), ("content-encoding", b"snappy"))
+
+
+@limited
+async def test_a_query_that_is_not_stored_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    async with webhook() as (post, _):
+        assert [await post(b"a", path=b"/?event=paid") for _ in range(2)] == [204, 204]
+    assert caplog.text.count("query of a request is not stored") == 1

@@ -7,9 +7,9 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
-from aiohttp import ClientResponse, ClientSession
+from aiohttp import ClientResponse
 from yarl import URL
 
 from ottla.client import ConfigError
@@ -19,8 +19,21 @@ from ...model import Bad, CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret, hide
 from ...tasks.encoding import encoded
 from ...tasks.progress import SLOW_S
-from .fields import decoded, find, text_at
-from .session import PAUSES, Pause, check_url, failed, is_same_origin, request, request_headers, resolved, retry_after_s
+from .fields import decoded, find, is_missing, text_at
+from .session import (
+    PAUSES,
+    Pause,
+    check_url,
+    exact_url,
+    failed,
+    is_same_origin,
+    next_link,
+    plain_session,
+    request,
+    request_headers,
+    resolved,
+    retry_after_s,
+)
 
 log = logging.getLogger("ottla.connect")
 
@@ -75,10 +88,10 @@ class HttpPollSource(Source):
         if bool(self.cursor) + bool(self.next_url) + self.link_header > 1:
             raise ConfigError("cursor, next_url and link_header exclude each other.")
         self._headers = request_headers(self.authorization, self.headers)
-        self._origin = URL(self.url)
-        self._secret_query = {name: value for name, value in self._origin.query.items() if hide(value) != value}
+        self._origin = exact_url(self.url)
+        self._secret_query = [pair for pair in self._origin.raw_query_string.split("&") if _has_secret(pair)]
         self._warned: set[str] = set()
-        self._session = ClientSession()
+        self._session = plain_session()
         self._due_s = 0.0  # the time of the next request
 
     async def close(self) -> None:
@@ -112,7 +125,7 @@ class HttpPollSource(Source):
         seen: list[str] = position["seen"] if isinstance(position, dict) else []
         at = (self.start if self.cursor else "") if at is None else at
         back = position.get("back") if isinstance(position, dict) else None
-        visited, empty = {at, back}, 0
+        visited, empty = {at, back, None if self.cursor else self._stored(self._origin)}, 0
         while empty < EMPTY_PAGES_MAX:
             page = await self._fetch(self._url_of(at))
             if isinstance(position, str) and self.key and self._item_cursor() == self.key:
@@ -150,13 +163,24 @@ class HttpPollSource(Source):
         if self.cursor:
             if at in (".", "..") and CURSOR in urlsplit(self.url).path:
                 raise RuntimeError(f"the cursor {at!r} would address another resource")
-            return URL(self.url.replace(CURSOR, quote(at, safe="")))
-        url = URL(at, encoded=True) if at else self._origin
-        return url.update_query(self._secret_query) if self._secret_query and is_same_origin(url, self._origin) else url
+            return exact_url(self.url.replace(CURSOR, quote(at, safe="")))
+        return self._with_secrets(URL(at, encoded=True), self._secret_query) if at else self._origin
+
+    def _stored(self, url: URL) -> str:
+        """Return a URL for a position, which must not have secrets."""
+        return str(self._with_secrets(url, []))
+
+    def _with_secrets(self, url: URL, secrets: list[str]) -> URL:
+        """Replace the secret parameters in a URL of the origin. The others keep their encoding."""
+        if not self._secret_query or not is_same_origin(url, self._origin):
+            return url
+        names = {_name_of(pair) for pair in self._secret_query}
+        pairs = [pair for pair in url.raw_query_string.split("&") if pair and _name_of(pair) not in names]
+        return URL(f"{url.with_query(None)}?{'&'.join(pairs + secrets)}", encoded=True)
 
     async def _fetch(self, url: URL) -> _Page:
         async with request(self._session, "GET", url, self._origin, self._headers) as answer:
-            if answer.status >= 300:
+            if answer.status >= 300 or answer.status == 206:  # no range was requested
                 if pause_s := retry_after_s(answer.headers):
                     PAUSES[self.connector_name, self.url] = Pause(time.monotonic() + pause_s)
                 raise await failed(answer)
@@ -164,7 +188,7 @@ class HttpPollSource(Source):
         if answer.status == 204:
             return _Page([], None, "")
         try:
-            document = decoded(body)
+            document = _document(body, answer.charset)
         except ValueError as error:
             raise RuntimeError(f"{answer.url.host} answered with something else than JSON: {error}") from None
         return _Page(self._items(document), self._following(answer, document), hashlib.sha256(body).hexdigest())
@@ -172,7 +196,7 @@ class HttpPollSource(Source):
     def _items(self, document: Any) -> list[Any]:
         """Return the items of a response. Raises RuntimeError if they seem to be at another place."""
         found = find(document, self.items)
-        if found is None and _is_missing(document, self.items):
+        if found is None and is_missing(document, self.items):
             if (other := _place_of_a_list(document)) is not None:
                 raise RuntimeError(f"items is {self.items!r}, which the response lacks. It has a list at {other!r}.")
             self._warn(f"the response lacks {self.items!r}, the setting items, and counts as empty")
@@ -181,19 +205,22 @@ class HttpPollSource(Source):
     def _following(self, answer: ClientResponse, document: Any) -> str | None:
         path = self.cursor or self.next_url
         if self.link_header:
-            links = (link for link in answer.links.values() if "next" in str(link.get("rel", "")).lower().split())
-            text = next((str(link["url"]) for link in links), None)
+            try:
+                text = next_link(answer.url, answer.headers.getall("Link", ()))
+            except ValueError as error:
+                raise RuntimeError(f"{answer.url.host}: {error}") from None
         elif not path or find(document, path) is False:
             return None
-        elif (text := text_at(document, path)) is None and _is_missing(document, path) and find(document, self.items):
+        elif (text := text_at(document, path)) is None and is_missing(document, path) and find(document, self.items):
             self._warn(f"a response lacks {path!r}, so it counts as the last page")
         if not text or self.cursor:
             return text or None
+        if self.next_url and not isinstance(find(document, path), str):
+            raise RuntimeError(f"next_url is {path!r}, where the response has no text. Name the field with the URL.")
         if (url := resolved(answer.url, text)) is None:
             raise RuntimeError(f"the link to the next page is no URL of HTTP: {text.partition('?')[0]!r:.100}")
-        if self._secret_query and is_same_origin(url, self._origin):  # a position must not have secrets
-            url = url.with_query([(name, value) for name, value in url.query.items() if name not in self._secret_query])
-        return str(url)
+        following = self._stored(url)
+        return None if following == self._stored(answer.url) else following
 
     def _records(self, items: list[Any], position: Any) -> list[Record | Bad]:
         records = [Record(self.topic, item, text_at(item, self.key) if self.key else None) for item in items]
@@ -235,13 +262,25 @@ def _unseen(items: list[Any], seen: list[str]) -> list[Any]:
     return new
 
 
-def _is_missing(document: Any, path: str) -> bool:
-    """Whether a path without a value names a field that does not exist. One that is null does exist."""
-    parent, _, name = path.rpartition(".")
-    found = find(document, parent)
-    if found is None:
-        return bool(parent) and _is_missing(document, parent)
-    return name not in found if isinstance(found, dict) else not name.removeprefix("-").isdecimal()
+def _name_of(pair: str) -> str:
+    return unquote(pair.partition("=")[0])
+
+
+def _has_secret(pair: str) -> bool:
+    return any(hide(text) != text for text in (pair, unquote(pair)))
+
+
+def _document(body: bytes, charset: str | None) -> Any:
+    """Return the JSON of a response. The declared charset counts only if it is no JSON in UTF-8. Raises ValueError."""
+    try:
+        return decoded(body)
+    except ValueError:
+        if charset is None:
+            raise
+    try:
+        return decoded(body.decode(charset).encode())
+    except LookupError:
+        raise ValueError(f"its charset {charset!r:.40} is unknown") from None
 
 
 def _place_of_a_list(document: Any) -> str | None:

@@ -2,11 +2,14 @@
 
 import asyncio
 import hmac
+import logging
 import re
 import time
+import zlib
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Any, Literal, NamedTuple
+from urllib.parse import parse_qsl
 
 from aiohttp import web
 
@@ -18,6 +21,8 @@ from ...model import CaughtUp, Headers, Record
 from ...secrets import Secret
 from ...tasks.ledger import OVERHEAD_BYTES, config_if_allowed
 from .fields import decoded, text_at
+
+log = logging.getLogger("ottla.connect")
 
 BYTES_MAX = 1 << 20
 BUFFER_BYTES = 64 << 20
@@ -32,6 +37,10 @@ CREDENTIAL = re.compile(
 HEADER_BYTES = 8
 """The most that a record needs for the lengths of one header."""
 SIGNATURE_AGE_MAX_S = 300
+PIECE_BYTES = 4096
+"""zlib copies the input after each member, so it gets a body in pieces."""
+CODINGS = frozenset({"gzip", "x-gzip", "deflate", "br", "zstd"})
+"""A body in one of these is decompressed. Any other is stored as it came, with its ``Content-Encoding``."""
 
 
 class _Request(NamedTuple):
@@ -62,6 +71,8 @@ class HttpSource(Source):
     """The key of ``signature``."""
     headers: list[str] = []  # noqa: RUF012
     """The names of further headers of a request that its record gets."""
+    query: list[str] = []  # noqa: RUF012
+    """The parameters of a request's URL that its record gets, as headers with the names ``query.NAME``."""
 
     _client: Client | None = None
 
@@ -86,10 +97,12 @@ class HttpSource(Source):
         self._is_reading = False
         self._pending_bytes = 0
         self._record_bytes_max = MAX_MESSAGE_BYTES
-        self._stored_headers = {*HEADERS, *(name.lower() for name in self.headers)}
+        self._stored_headers = {*HEADERS, *(name.lower() for name in self.headers)} - {"content-encoding"}
+        self._has_warned = False
         application = web.Application(client_max_size=BYTES_MAX)
         application.router.add_post(self.path, self._take)
-        self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=1)
+        # aiohttp would decompress a truncated body without an error.
+        self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, auto_decompress=False)
         await self._runner.setup()
         await web.TCPSite(self._runner, host.strip("[]"), int(port)).start()
 
@@ -107,13 +120,18 @@ class HttpSource(Source):
 
     async def _take(self, request: web.Request) -> web.Response:
         token = self.token.reveal()
-        given = request.headers.get("Authorization", "")
-        if token and not hmac.compare_digest(_raw(given), _raw(f"Bearer {token}")):
-            raise web.HTTPUnauthorized(text="The token is missing or wrong.\n")
+        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+        if token and not (scheme.lower() == "bearer" and hmac.compare_digest(_raw(given.lstrip(" ")), _raw(token))):
+            raise web.HTTPUnauthorized(text="The token is missing or wrong.\n", headers={"WWW-Authenticate": "Bearer"})
         body = await request.read()
+        coding = ", ".join(request.headers.getall("Content-Encoding", ())).lower()
+        if body and coding in CODINGS:
+            body = _decompressed(body, coding)
         if self.signature != "none" and not self._is_signed(request, body):
             raise web.HTTPUnauthorized(text="The signature is missing, wrong or too old.\n")
-        headers = self._headers_of(request)
+        headers = self._headers_of(request) + self._query_of(request)
+        if coding not in ("", "identity", *CODINGS):
+            headers += (("content-encoding", _raw(coding)),)
         key = None
         if self.key:
             try:
@@ -149,6 +167,16 @@ class HttpSource(Source):
             for name, value in named
             if name in self._stored_headers or (name.startswith("x-") and not CREDENTIAL.search(name))
         )
+
+    def _query_of(self, request: web.Request) -> Headers:
+        if not self._has_warned and not self.query and request.query_string:
+            self._has_warned = True
+            log.warning(
+                "%s: the query of a request is not stored. The setting query names parameters to store.",
+                self.connector_name,
+            )
+        pairs = parse_qsl(request.rel_url.raw_query_string, keep_blank_values=True, errors="surrogateescape")
+        return tuple((f"query.{name}", _raw(value)) for name, value in pairs if name in self.query)
 
     def _is_signed(self, request: web.Request, body: bytes) -> bool:
         secret = _raw(self.signing_secret.reveal())
@@ -193,6 +221,43 @@ class HttpSource(Source):
             self._pending_bytes -= len(request.record.value)
             if not request.stored.done():
                 request.stored.set_result(None)
+
+
+def _decompressed(body: bytes, coding: str) -> bytes:
+    """Return the whole content of a body. Raises the response for one that is truncated, damaged or too large."""
+    import cramjam
+
+    try:
+        if coding in ("br", "zstd"):
+            room = bytearray(BYTES_MAX + 1)
+            size = (cramjam.brotli if coding == "br" else cramjam.zstd).decompress_into(body, room)
+            content = bytes(room[:size])
+        else:
+            content = _inflated(body, coding)
+    except (zlib.error, cramjam.DecompressionError) as error:
+        if "write whole buffer" not in str(error):  # cramjam has no type for a full buffer
+            raise web.HTTPBadRequest(text=f"The body is no complete {coding}: {error}\n") from None
+        content = None
+    if content is None or len(content) > BYTES_MAX:
+        raise web.HTTPRequestEntityTooLarge(BYTES_MAX, 0, text=f"The content exceeds {BYTES_MAX} bytes.\n")
+    return content
+
+
+def _inflated(body: bytes, coding: str) -> bytes:
+    """Return the content of all members, up to one byte more than BYTES_MAX. Raises zlib.error."""
+    # Some clients send deflate without zlib's header (RFC 9110, 8.4.1.2).
+    window_bits = 31 if coding != "deflate" else 15 if body[0] & 0xF == zlib.DEFLATED else -15
+    content, at = bytearray(), 0
+    while at < len(body):
+        member = zlib.decompressobj(window_bits)
+        while not member.eof:
+            if not (piece := body[at : at + PIECE_BYTES]):
+                raise zlib.error("it is truncated")
+            content += member.decompress(piece, BYTES_MAX + 1 - len(content))
+            if len(content) > BYTES_MAX:
+                return bytes(content)
+            at += len(piece) - len(member.unused_data)
+    return bytes(content)
 
 
 def _raw(text: str) -> bytes:

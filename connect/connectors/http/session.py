@@ -1,5 +1,6 @@
 """The client that the connectors for HTTP share: its headers, redirects and ``Retry-After``."""
 
+import asyncio
 import re
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -7,7 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC
 from email.utils import parsedate_to_datetime
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit, urlunsplit
 
 from aiohttp import ClientResponse, ClientSession, ClientTimeout
 from yarl import URL
@@ -25,6 +26,11 @@ REDIRECTS_MAX = 10
 RETRY_AFTER_MAX_S = 86_400.0
 HEADER = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([^\x00-\x08\x0a-\x1f\x7f]*)")
 FRAMING = frozenset({"content-length", "transfer-encoding"})
+HEADER_BYTES_MAX = 1 << 16
+"""The longest header of a response. aiohttp's default of 8190 bytes is less than some cookies and links need."""
+NOT_IN_URL = re.compile(r"%(?![0-9A-Fa-f]{2})|[^!$&'()*+,;=:@/?%A-Za-z0-9._~-]")
+LINK_PARAMETER = re.compile(r"""\s*;\s*([^\s=;,]*)\s*(?:=\s*(?:"((?:[^"\\]|\\.)*)"|([^;,]*)))?""")
+LINK_TARGET = re.compile(r"[\s,]*<([^>]*)>")
 
 
 @dataclass
@@ -53,6 +59,11 @@ def session(authorization: Secret) -> ClientSession:
     return ClientSession(headers={"Authorization": authorization.reveal()} if authorization.reveal() else None)
 
 
+def plain_session() -> ClientSession:
+    """Return a client for ``request``."""
+    return ClientSession(max_line_size=HEADER_BYTES_MAX, max_field_size=HEADER_BYTES_MAX)
+
+
 def request_headers(authorization: Secret, lines: Sequence[str]) -> dict[str, str]:
     """Return the configured headers by their names in lower case. Raises ConfigError, which shows no value."""
     found: dict[str, str] = {}
@@ -74,10 +85,44 @@ def is_same_origin(one: URL, other: URL) -> bool:
     return (one.scheme, one.host, one.port) == (other.scheme, other.host, other.port)
 
 
+def exact_url(text: str) -> URL:
+    """Return a URL without its fragment. Only characters that a URL cannot have are encoded, and none is decoded.
+
+    ``URL(text)`` decodes some, such as ``%3B`` in the path and ``%2F`` in the query, which changes their meaning (RFC
+    3986, 2.2) and breaks signatures.
+    """
+    scheme, netloc, *rest, _ = urlsplit(text)
+    path, query = (NOT_IN_URL.sub(lambda found: quote(found[0], errors="surrogateescape"), part) for part in rest)
+    if netloc:
+        netloc = urlsplit(str(URL(f"{scheme}://{netloc}" if scheme else f"//{netloc}"))).netloc
+        if not {".", ".."}.isdisjoint(path.split("/")):
+            path = URL("http://host/").join(URL.build(path=path, encoded=True)).raw_path
+    return URL(urlunsplit((scheme, netloc, path, query, "")), encoded=True)
+
+
+def next_link(base: URL, fields: Sequence[str]) -> str | None:
+    """Return the target of ``rel="next"`` in the headers ``Link`` (RFC 8288, 3). Raises ValueError for a broken one."""
+    for text in fields:
+        at = 0
+        while target := LINK_TARGET.match(text, at):
+            at, given = target.end(), dict[str, str]()
+            while parameter := LINK_PARAMETER.match(text, at):
+                at = parameter.end()
+                given.setdefault(parameter[1].lower(), (parameter[2] or parameter[3] or "").strip())
+            anchor = given.get("anchor")
+            is_of_page = not anchor or ("#" not in anchor and resolved(base, anchor) == base)
+            if is_of_page and "next" in given.get("rel", "").lower().split():
+                return target[1].strip()
+        if "next" in text[at:].lower():
+            raise ValueError('the header Link is not of the form <URL>; rel="next"')
+    return None
+
+
 def resolved(base: URL, reference: str) -> URL | None:
     """Return the target of a link, or None if it is no URL of HTTP. Its percent-encoding is kept."""
+    is_encoded = re.fullmatch(r"[!-~]*", reference) is not None
     try:
-        url = base.join(URL(reference, encoded=re.fullmatch(r"[!-~]*", reference) is not None))
+        url = base.join(URL(reference, encoded=True) if is_encoded else exact_url(reference)).with_fragment(None)
         return url if url.scheme in ("http", "https") and url.host and url.port else None
     except ValueError:
         return None
@@ -105,6 +150,7 @@ async def request(
             ):
                 yield answer
                 return
+        await asyncio.sleep(retry_after_s(answer.headers))
         url = target
 
 

@@ -7,18 +7,32 @@ from collections.abc import Iterable
 from typing import Literal
 from urllib.parse import quote, urlsplit
 
-from aiohttp import ClientResponse, ClientSession
-from yarl import URL
+from aiohttp import ClientResponse
 
 from ottla.client import ConfigError
 
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
-from .session import BUSY, PAUSES, Pause, check_url, failed, request, request_headers, retry_after_s
+from .session import (
+    BUSY,
+    PAUSES,
+    Pause,
+    check_url,
+    exact_url,
+    failed,
+    plain_session,
+    request,
+    request_headers,
+    retry_after_s,
+)
 
 MISCONFIGURED = frozenset({401, 402, 403, 405, 407, 415, 421, 426, 501, 505, 511})
 """Statuses that concern the settings or the account, not the record."""
+AMBIGUOUS = frozenset({404, 406, 423, 428, 431, 451})
+"""Statuses that may concern one record or all. The record is a dead letter only if later ones are accepted."""
+TEMPORARY = frozenset({403, 409, 413, 423})
+"""With ``Retry-After``, these statuses ask for the request to be repeated."""
 GONE = frozenset({404, 410})
 SHORT_PAUSE_S, ATTEMPTS = 2.0, 3
 """``write`` itself waits for a ``Retry-After`` of up to so many seconds, and sends a request so many times."""
@@ -52,7 +66,7 @@ class HttpSink(Sink):
         self._headers = {"content-type": self.content_type} | request_headers(self.authorization, self.headers)
         if "idempotency-key" in self._headers:
             raise ConfigError("the header Idempotency-Key is set already.")
-        self._session = ClientSession()
+        self._session = plain_session()
         self._limit = asyncio.Semaphore(max(1, self.concurrency))
         # After Retry-After, delivered records are remembered, or a batch above a rate limit would never be finished.
         self._pause = PAUSES.get((self.connector_name, self.url)) or Pause()
@@ -97,7 +111,7 @@ class HttpSink(Sink):
 
     async def _send(self, record: Record) -> None:
         method, text = self._request(record)
-        url, headers = URL(text), self._headers | {"Idempotency-Key": _identity(record)}
+        url, headers = exact_url(text), self._headers | {"Idempotency-Key": _identity(record)}
         for _ in range(ATTEMPTS):
             while (left_s := self._pause.until_s - time.monotonic()) > 0:
                 if left_s > SHORT_PAUSE_S:
@@ -106,7 +120,7 @@ class HttpSink(Sink):
             async with request(self._session, method, url, url, headers, record.value or b"") as answer:
                 if 200 <= answer.status < 300 or (method == "DELETE" and answer.status in GONE):
                     return
-                is_limited = answer.status in BUSY or answer.status in (403, 413) or answer.status >= 500
+                is_limited = answer.status in BUSY or answer.status in TEMPORARY or answer.status >= 500
                 if not is_limited or not (pause_s := retry_after_s(answer.headers)):
                     raise await self._error(record, answer)
                 self._pause.until_s = max(self._pause.until_s, time.monotonic() + pause_s)
@@ -122,7 +136,7 @@ class HttpSink(Sink):
             return Bad(record, str(error))
         if status < 400 or status in MISCONFIGURED or (status in GONE and "{key}" not in self.url):
             return DestinationError(str(error))
-        return Bad(record, str(error)) if status < 500 and status not in BUSY and status != 404 else error
+        return Bad(record, str(error)) if status < 500 and status not in BUSY | AMBIGUOUS else error
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
