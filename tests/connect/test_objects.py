@@ -215,6 +215,8 @@ async def test_google_takes_the_json_of_a_service_account(monkeypatch: pytest.Mo
     requests = []
 
     async def take(request: web.BaseRequest) -> web.Response:
+        if request.method == "HEAD":
+            return web.Response(status=404)
         requests.append((request.headers, await request.read()))
         return web.Response(headers={"ETag": '"1"'})
 
@@ -281,3 +283,53 @@ async def test_the_limit_of_a_name_includes_the_folder(settings: dict[str, Any])
     sink = await opened(settings | {"url": f"s3://archive/{'x' * 900}"})
     with pytest.raises(Bad, match="no valid name"):
         await sink.write(Batch([Record("t" * 200, b"v", partition=0, offset=0)]))
+
+
+async def test_a_restart_replaces_nothing_in_a_store_that_ignores_conditions(
+    store: Any, settings: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import obstore
+
+    put = obstore.put_async
+    monkeypatch.setattr(obstore, "put_async", lambda *args, **given: put(*args, **given | {"mode": "overwrite"}))
+    await (await opened(settings)).write(Batch(of_days(0, 0, 0)))
+    assert await (await opened(settings)).write(Batch(of_days(0))) == {("t", 0): 3}
+    assert list((await objects(store)).values()) == [b"0\n1\n2\n"]
+
+
+@pytest.mark.parametrize(
+    ("head", "put", "message"),
+    [(403, 200, ""), (404, 409, "conflicts with another write"), (403, 412, "cannot be read"), (403, 403, "written")],
+)
+async def test_a_refusal_is_named_in_one_line(settings: dict[str, Any], head: int, put: int, message: str) -> None:
+    async def take(request: web.BaseRequest) -> web.Response:
+        await request.read()
+        return web.Response(status=head if request.method == "HEAD" else put, headers={"ETag": '"1"'})
+
+    runner = web.ServerRunner(web.Server(take))
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    try:
+        sink = await opened(settings | {"endpoint": f"http://127.0.0.1:{runner.addresses[0][1]}"})
+        if message:
+            with pytest.raises(DestinationError, match=rf"\A.*{message}.*\Z"):
+                await sink.write(Batch(of_days(0)))
+        else:
+            assert await sink.write(Batch(of_days(0))) == {("t", 0): 1}, "a login that may only write"
+    finally:
+        await runner.cleanup()
+
+
+async def test_a_deeply_nested_value_is_text_or_a_dead_letter(store: Any, settings: dict[str, Any]) -> None:
+    value = "[" * 100_000 + "\n" + "]" * 100_000
+    batch = Batch([Record("t", value.encode(), partition=0, offset=0)])
+    with pytest.raises(Bad, match="several lines"):
+        await (await opened(settings)).write(batch)
+    await (await opened(settings | {"format": "records"})).write(batch)
+    assert [json.loads(data)["value_text"] for data in (await objects(store)).values()] == [value]
+
+
+async def test_an_ignored_part_of_url_is_logged(settings: dict[str, Any], caplog: pytest.LogCaptureFixture) -> None:
+    for folder in ("a#b", "a?b", "a%23b"):
+        sink = await opened(settings | {"url": f"s3://archive/{folder}"})
+    assert (caplog.text.count("so the folder is 'a'"), sink._store.prefix) == (2, "a#b")

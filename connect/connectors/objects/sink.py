@@ -2,8 +2,10 @@
 
 import base64
 import gzip
+import logging
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Literal
 from urllib.parse import quote
@@ -19,6 +21,8 @@ from ...model import Bad, Batch, Columns, DestinationError, Record, TopicPartiti
 from ...secrets import Secret
 from ..rows import line_of
 from .store import connected
+
+log = logging.getLogger("ottla.connect")
 
 END = "ottla-end"
 """The metadata of an object has the offset after its last record under this name."""
@@ -70,6 +74,9 @@ class ObjectSink(Sink):
                 raise ConfigError(f"name needs {part}, so that no two objects have the same one.")
         self._store = connected(self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login)
         folder = getattr(self._store, "prefix", None)
+        if "?" in self.url or "#" in self.url:
+            text = "%s: url is ignored from ? or # on, so the folder is %r. In a folder's name, write %%3F or %%23."
+            log.warning(text, self.connector_name, str(folder or ""))
         self._name_bytes_max = NAME_BYTES_MAX - (len(f"{folder}/".encode()) if folder else 0)
         if len(self._name("t", 0, 0, 0).encode()) > self._name_bytes_max:
             raise ConfigError(f"name and the folder in url make names of more than {NAME_BYTES_MAX} bytes.")
@@ -109,13 +116,16 @@ class ObjectSink(Sink):
 
     def _line(self, record: Record) -> bytes:
         if self.format == "values":
-            return line_of(record)[:-1]
+            try:
+                return line_of(record)[:-1]
+            except RecursionError:
+                raise Bad(record, "the value has several lines, and is nested too deeply to be compacted") from None
         fields = {"offset": record.offset, "timestamp_ms": record.timestamp_ms} | _text("key", record.key)
         if record.value is None:
             return msgspec.json.encode(fields | {"value": None})
         try:
             fields["value"] = msgspec.Raw(msgspec.json.format(record.value.decode(), indent=-1))
-        except (UnicodeDecodeError, msgspec.DecodeError):
+        except (UnicodeDecodeError, msgspec.DecodeError, RecursionError):
             fields |= _text("value_text", record.value)
         return msgspec.json.encode(fields)
 
@@ -130,6 +140,9 @@ class ObjectSink(Sink):
 
     async def _put(self, name: str, data: bytes, origin: str, end: int) -> int:
         """Write an object. Returns the offset after its last record, or after that of the object that exists."""
+        # Some stores ignore the condition of a write. If the lookup fails, as without the right to list, that decides.
+        with suppress(BaseError, FileNotFoundError, ValueError):
+            return await self._end_of(name, origin)
         try:
             await obstore.put_async(
                 self._store,
@@ -140,20 +153,23 @@ class ObjectSink(Sink):
                 use_multipart=False,
             )
         except AlreadyExistsError:  # written before a crash, or by a process that had this partition
-            return await self._end_of(name, origin)
+            try:
+                return await self._end_of(name, origin)
+            except FileNotFoundError as error:  # S3 also reports a conflict with a write that then fails
+                raise DestinationError(f"{name} conflicts with another write, and does not exist yet") from error
+            except BaseError as error:
+                raise DestinationError(f"{name} exists, and cannot be read: {_message(error)}") from error
         except (
             BaseError,
             FileNotFoundError,
             ValueError,
         ) as error:  # a store never refuses an object for one of its lines
-            raise DestinationError(f"{name} cannot be written: {error}") from error
+            raise DestinationError(f"{name} cannot be written: {_message(error)}") from error
         return end
 
     async def _end_of(self, name: str, origin: str) -> int:
-        try:
-            found = await obstore.get_async(self._store, name, options={"head": True})
-        except (BaseError, FileNotFoundError) as error:  # S3 also reports a conflict with a write that then fails
-            raise DestinationError(f"{name} exists, and cannot be read: {error}") from error
+        """Return the offset after the last record of an object. Raises DestinationError if it is a foreign one."""
+        found = await obstore.get_async(self._store, name, options={"head": True})
         known = found.attributes.get(self._end_name, "")
         if not known.isdecimal():
             raise DestinationError(f"{name} is the object of another program")
@@ -179,6 +195,13 @@ class ObjectSink(Sink):
         for record in batch:
             name = self._name(record.topic, record.partition or 0, record.offset or 0, record.timestamp_ms or 0)
             yield f"{name} {self._line(record).decode('utf-8', 'backslashreplace').rstrip()}"
+
+
+def _message(error: Exception) -> str:
+    """Return an error of the library in one line. Of its debug output, only the cause of a network error is kept."""
+    text, _, details = str(error).partition("Debug source:")
+    causes = [line.strip(' ",').removeprefix('message: "') for line in details.splitlines() if "message: " in line]
+    return ": ".join([" ".join(text.split()), *causes])
 
 
 def _text(name: str, data: bytes | None) -> dict[str, Any]:
