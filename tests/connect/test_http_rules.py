@@ -429,3 +429,24 @@ async def test_a_query_that_is_not_stored_is_logged_once(caplog: pytest.LogCaptu
     async with webhook() as (post, _):
         assert [await post(b"a", path=b"/?event=paid") for _ in range(2)] == [204, 204]
     assert caplog.text.count("query of a request is not stored") == 1
+
+
+async def test_an_item_with_a_lone_surrogate_or_nan_is_a_dead_letter(server: Server) -> None:
+    invalid = [rb'{"id":"\ud83d","\udc00":[19.90,"a\\"]}', b'{"id":2,"n":NaN}', b'{"id":3,"n":-Infinity}']
+    server.responses["/?p="] = b'{"items":[%b,{"id":4,"n":1.10}]}' % b",".join(invalid)
+    async with opened(HttpPollSource, url=f"{server.origin}/?p={{cursor}}", topic="t", key="id", **PAGED) as source:
+        ((*letters, record),) = [item async for item in source._pages(None)]
+        assert [letter.record.value for letter in letters] == invalid
+        assert (letters[0].record.key, record.key, str(record.value["n"])) == (rb"\ud83d", "4", "1.10")
+        assert [item async for item in source._pages(record.position)] == []
+        server.responses["/?p="] = rb'{"items":[],"next":"\ud83d"}'
+        with pytest.raises(RuntimeError, match="lone surrogate"):
+            await anext(source._pages(None))
+
+
+@limited
+async def test_a_webhook_may_have_a_lone_surrogate_outside_its_key() -> None:
+    bodies = rb'{"id":1,"text":"\ud83d"}', rb'{"id":"\ud83d"}', b'{"id":1,"n":NaN}'
+    async with webhook(key="id") as (post, ledger):
+        assert [await post(body) for body in bodies] == [204, 400, 400]
+    assert [record.value for record in ledger.records] == [bodies[0]]

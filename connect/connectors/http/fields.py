@@ -1,5 +1,8 @@
-"""Finds a value in a JSON document by its path."""
+"""Decodes JSON documents, and finds a value in them by its path."""
 
+import json
+import re
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -8,6 +11,7 @@ from ...tasks.encoding import encoded, exact_number
 
 _JSON = msgspec.json.Decoder(float_hook=exact_number)
 _MISSING = object()
+SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 def decoded(body: bytes) -> Any:
@@ -16,6 +20,50 @@ def decoded(body: bytes) -> Any:
         return _JSON.decode(body.removeprefix(b"\xef\xbb\xbf"))
     except (msgspec.DecodeError, RecursionError, ArithmeticError) as error:
         raise ValueError(str(error)) from None
+
+
+def leniently_decoded(body: bytes, *, allow_nan: bool) -> Any:
+    """Like ``decoded``, but slower, and text may have lone surrogates (RFC 8259, 8.2). Raises ValueError."""
+
+    def constant(name: str) -> Decimal:
+        if not allow_nan:
+            raise ValueError(f"{name} is no number")
+        return Decimal(name)
+
+    try:
+        return json.loads(body.decode("utf-8-sig"), parse_float=exact_number, parse_constant=constant)
+    except (RecursionError, ArithmeticError) as error:
+        raise ValueError(str(error)) from None
+
+
+def why_invalid(value: Any) -> str | None:
+    """Return what only ``leniently_decoded`` accepts in a value, or None."""
+    pending = [value]
+    while pending:
+        each = pending.pop()
+        if isinstance(each, dict):
+            pending += [*each, *each.values()]
+        elif isinstance(each, list):
+            pending += each
+        elif isinstance(each, str) and SURROGATE.search(each):
+            return "a lone surrogate, which UTF-8 cannot encode"
+        elif isinstance(each, Decimal) and not each.is_finite():
+            return f"{each}, which is no JSON"
+    return None
+
+
+def json_of(value: Any) -> bytes:
+    """Return a decoded value as JSON. A lone surrogate becomes an escape sequence again."""
+    try:
+        return (encoded([value]) or b"")[1:-1]
+    except ValueError:  # also for NaN and Infinity
+        if isinstance(value, dict):
+            return b"{%b}" % b",".join(json_of(name) + b":" + json_of(each) for name, each in value.items())
+        if isinstance(value, list):
+            return b"[%b]" % b",".join(map(json_of, value))
+        if isinstance(value, Decimal):
+            return str(value).encode()
+        return json.dumps(value, ensure_ascii=False).encode("utf-8", "backslashreplace")
 
 
 def find(document: Any, path: str) -> Any:
@@ -49,4 +97,4 @@ def _lookup(document: Any, parts: list[str]) -> Any:
 def text_at(document: Any, path: str) -> str | None:
     """Return the value at a path as text, such as a record's key or a part of a URL."""
     found = find(document, path)
-    return found if found is None or isinstance(found, str) else (encoded(found) or b"").decode()
+    return found if found is None or isinstance(found, str) else json_of(found).decode()

@@ -6,6 +6,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
@@ -17,9 +18,8 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import Bad, CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret, hide
-from ...tasks.encoding import encoded
 from ...tasks.progress import SLOW_S
-from .fields import decoded, find, is_missing, text_at
+from .fields import SURROGATE, decoded, find, is_missing, json_of, leniently_decoded, text_at, why_invalid
 from .session import (
     PAUSES,
     Pause,
@@ -48,6 +48,7 @@ class _Page(NamedTuple):
     items: list[Any]
     following: str | None  # the cursor or URL of the next page
     digest: str
+    is_valid: bool = True  # otherwise items may have lone surrogates or NaN
 
 
 class HttpPollSource(Source):
@@ -112,7 +113,7 @@ class HttpPollSource(Source):
             async for item in self._pages(position):
                 yield item
         elif (page := await self._fetch(self._origin)).items and page.digest != position:
-            yield self._records(page.items, page.digest)
+            yield self._records(page, page.items, page.digest)
         self._due_s = asyncio.get_running_loop().time() + self.every_s
 
     async def _pages(self, position: Any) -> AsyncIterator[Items]:
@@ -137,13 +138,13 @@ class HttpPollSource(Source):
                     self._warn("a page leads back to an earlier one, so it counts as the last one")
                     last["back"] = page.following or ""
                 if new or last.get("back", back) != back:
-                    yield self._records(new, last) if new else Position(last)
+                    yield self._records(page, new, last) if new else Position(last)
                 return
             at, seen = page.following, self._at_cursor(page.items, page.following)
             position = {"page": at, "seen": seen}
             visited.add(at)
             empty = 0 if new else empty + 1
-            yield self._records(new, at if self._is_plain(seen) else position) if new else Position(position)
+            yield self._records(page, new, at if self._is_plain(seen) else position) if new else Position(position)
 
     def _is_plain(self, seen: list[str]) -> bool:
         """Whether a position can be the cursor alone, which is easier to read and to change."""
@@ -188,10 +189,13 @@ class HttpPollSource(Source):
         if answer.status == 204:
             return _Page([], None, "")
         try:
-            document = _document(body, answer.charset)
+            document, is_valid = _document(body, answer.charset)
         except ValueError as error:
             raise RuntimeError(f"{answer.url.host} answered with something else than JSON: {error}") from None
-        return _Page(self._items(document), self._following(answer, document), hashlib.sha256(body).hexdigest())
+        items, following = self._items(document), self._following(answer, document)
+        if following and SURROGATE.search(following):
+            raise RuntimeError(f"the cursor {following!r:.100} has a lone surrogate, which no URL can have")
+        return _Page(items, following, hashlib.sha256(body).hexdigest(), is_valid)
 
     def _items(self, document: Any) -> list[Any]:
         """Return the items of a response. Raises RuntimeError if they seem to be at another place."""
@@ -217,20 +221,17 @@ class HttpPollSource(Source):
             return text or None
         if self.next_url and not isinstance(find(document, path), str):
             raise RuntimeError(f"next_url is {path!r}, where the response has no text. Name the field with the URL.")
-        if (url := resolved(answer.url, text)) is None:
+        if (self.next_url and SURROGATE.search(text)) or (url := resolved(answer.url, text)) is None:
             raise RuntimeError(f"the link to the next page is no URL of HTTP: {text.partition('?')[0]!r:.100}")
         following = self._stored(url)
         return None if following == self._stored(answer.url) else following
 
-    def _records(self, items: list[Any], position: Any) -> list[Record | Bad]:
+    def _records(self, page: _Page, items: list[Any], position: Any) -> list[Record | Bad]:
         records = [Record(self.topic, item, text_at(item, self.key) if self.key else None) for item in items]
         records[-1].position = position
         if self.key and any(record.key is None and record.value is not None for record in records):
             self._warn(f"an item lacks {self.key!r}, so its record has no key")
-        return [
-            Bad(record, "the item is null, and would be a tombstone") if record.value is None else record
-            for record in records
-        ]
+        return [_checked(record, is_valid=page.is_valid) for record in records]
 
     def _warn(self, text: str) -> None:
         if text not in self._warned:
@@ -238,8 +239,19 @@ class HttpPollSource(Source):
             log.warning("%s: %s.", self.connector_name, text)
 
 
+def _checked(record: Record, *, is_valid: bool) -> Record | Bad:
+    """Return the record of an item, or its dead letter."""
+    if record.value is None:
+        return Bad(record, "the item is null, and would be a tombstone")
+    if is_valid or (why := why_invalid(record.value)) is None:
+        return record
+    record.value = json_of(record.value)
+    record.key = None if record.key is None else record.key.encode("utf-8", "backslashreplace")
+    return Bad(record, f"the item has {why}")
+
+
 def _digest(item: Any) -> str:
-    return hashlib.blake2b(encoded([item]) or b"", digest_size=8).hexdigest()
+    return hashlib.blake2b(json_of([item]), digest_size=8).hexdigest()
 
 
 def _digests(items: list[Any]) -> list[str]:
@@ -270,15 +282,20 @@ def _has_secret(pair: str) -> bool:
     return any(hide(text) != text for text in (pair, unquote(pair)))
 
 
-def _document(body: bytes, charset: str | None) -> Any:
-    """Return the JSON of a response. The declared charset counts only if it is no JSON in UTF-8. Raises ValueError."""
+def _document(body: bytes, charset: str | None) -> tuple[Any, bool]:
+    """Return the JSON of a response, and whether it has neither lone surrogates nor NaN. Raises ValueError.
+
+    The declared charset counts only if it is no JSON in UTF-8.
+    """
+    with suppress(ValueError):
+        return decoded(body), True
     try:
-        return decoded(body)
+        return leniently_decoded(body, allow_nan=True), False
     except ValueError:
         if charset is None:
             raise
     try:
-        return decoded(body.decode(charset).encode())
+        return _document(body.decode(charset).encode(), None)
     except LookupError:
         raise ValueError(f"its charset {charset!r:.40} is unknown") from None
 

@@ -20,7 +20,7 @@ from ...connector import Source
 from ...model import CaughtUp, Headers, Record
 from ...secrets import Secret
 from ...tasks.ledger import OVERHEAD_BYTES, config_if_allowed
-from .fields import decoded, text_at
+from .fields import SURROGATE, decoded, leniently_decoded, text_at
 
 log = logging.getLogger("ottla.connect")
 
@@ -132,14 +132,7 @@ class HttpSource(Source):
         headers = self._headers_of(request) + self._query_of(request)
         if coding not in ("", "identity", *CODINGS):
             headers += (("content-encoding", _raw(coding)),)
-        key = None
-        if self.key:
-            try:
-                key = text_at(decoded(body), self.key)
-            except ValueError as error:
-                raise web.HTTPBadRequest(text=f"The body is no JSON: {error}\n") from None
-            if key is None:
-                raise web.HTTPBadRequest(text=f"The body has no {self.key}.\n")
+        key = _key_of(body, self.key) if self.key else None
         if not self._is_reading:
             raise web.HTTPServiceUnavailable(text="The connector does not read yet.\n")
         size = len(body) + len((key or "").encode()) + OVERHEAD_BYTES
@@ -258,6 +251,22 @@ def _inflated(body: bytes, coding: str) -> bytes:
                 return bytes(content)
             at += len(piece) - len(member.unused_data)
     return bytes(content)
+
+
+def _key_of(body: bytes, path: str) -> str:
+    """Return the key in a JSON body. Raises HTTPBadRequest."""
+    try:
+        try:
+            document = decoded(body)
+        except ValueError:
+            document = leniently_decoded(body, allow_nan=False)
+    except ValueError as error:
+        raise web.HTTPBadRequest(text=f"The body is no JSON: {error}\n") from None
+    if (key := text_at(document, path)) is None:
+        raise web.HTTPBadRequest(text=f"The body has no {path}.\n")
+    if SURROGATE.search(key):
+        raise web.HTTPBadRequest(text=f"{path} has a lone surrogate, which UTF-8 cannot encode.\n")
+    return key
 
 
 def _raw(text: str) -> bytes:
