@@ -18,7 +18,8 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect.connectors.files import FileSource, text as text_module
+from ottla.connect import Waiting
+from ottla.connect.connectors.files import FileSource, source as source_module, text as text_module
 from ottla.connect.settings import configured
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.testing import MemoryLedger, check_source, read_source
@@ -424,3 +425,23 @@ async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_pa
     read = [table for table in expected if table[0] in records]
     assert sorted(records, key=repr) == sorted((row for table in read for row in table), key=repr)
     assert len(expected) - len(read) == sum("is not read: its separator may be" in each for each in caplog.messages)
+
+
+def test_a_refused_file_is_in_the_status_until_it_is_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(source_module, "REFUSED_S", 0.0)
+    monkeypatch.setattr(source_module, "TIMESTAMP_S", -1.0)
+    (tmp_path / "a.csv").write_text("a\tb\n1,2\n")
+    made = source(tmp_path)
+    made.open()
+    (unit,) = made.units()
+    for _ in range(2):  # the second time, it is known to be unchanged
+        (waiting,) = made.read(unit, None)
+        assert "a.csv is not read: its separator may be" in waiting.reason
+    (tmp_path / "a.csv").write_text("a,b\n1,22\n")
+    assert not any(isinstance(item, Waiting) for item in made.read(unit, None))
+
+
+async def test_json_numbers_may_have_any_size_and_keys_are_not_rounded(tmp_path: Path) -> None:
+    (tmp_path / "a.jsonl").write_text('{"id":1234567890123456.789}\n{"id":1.50,"x":1e400}\n')
+    found = await read_source(source(tmp_path, key="id"))
+    assert [(topic, key) for topic, key, _ in found] == [("t", b"1234567890123456.789"), ("t", b"1.5")]

@@ -4,7 +4,9 @@ import csv
 import os
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any, BinaryIO
 
 import msgspec
@@ -94,7 +96,7 @@ class Reader:
 
     def _json(self, line: bytes) -> Record | Bad:
         try:
-            value = msgspec.json.decode(line)
+            value = _decoded(line, self.key)
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             return self._bad(line, f"the line is not JSON: {error}")
         return self._record(line, value.get(self.key) if self.key and isinstance(value, dict) else None)
@@ -224,6 +226,22 @@ class Reader:
         except ValueError as error:
             return self._bad(cells, str(error))
         return self._record(row, row[self.key] if self.key else None)
+
+
+def _decoded(line: bytes, key: str) -> Any:
+    """Return the value of a line. Numbers may have any size, and that of the field ``key`` keeps its value."""
+    with suppress(msgspec.ValidationError):  # a number is out of range
+        value = msgspec.json.decode(line)
+        if not (key and isinstance(value, dict) and isinstance(value.get(key), float | list | dict)):
+            return value
+    return _EXACT.decode(line)
+
+
+def _fraction(text: str) -> float | Decimal:
+    return number if Decimal(repr(number := float(text))) == Decimal(text) else Decimal(text)
+
+
+_EXACT = msgspec.json.Decoder(float_hook=_fraction)
 
 
 def _is_json(text: str) -> bool:

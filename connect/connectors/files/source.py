@@ -26,6 +26,8 @@ STATE = ("separator", "columns", "elements")
 """The fields of a position that belong to the format."""
 TIMESTAMP_S = 2.0
 """The coarsest resolution of modification times. Until then a file may change and keep its time."""
+REFUSED_S = 30.0
+"""A file that cannot be read for so long is in the status of the task. A document may only be incomplete before."""
 
 
 class FileSource(Source):
@@ -71,6 +73,7 @@ class FileSource(Source):
         self._finished: dict[str, tuple[int, ...]] = {}  # the files that have nothing more until they change
         self._notes: list[str] | None = None  # only for a sample
         self._refused = 0
+        self._unread: dict[str, tuple[float, str]] = {}  # the refused files: since when, and why
 
     def _check_settings(self) -> None:
         try:
@@ -112,8 +115,14 @@ class FileSource(Source):
 
     def read(self, unit: str, position: Any) -> Iterator[Any]:  # type: ignore[override]
         """See Source.read."""
+        yield from self._read_file(unit, position)
+        if unit in self._unread and time.monotonic() - self._unread[unit][0] >= REFUSED_S:
+            yield Waiting(f"a readable file: {self._unread[unit][1]}")
+
+    def _read_file(self, unit: str, position: Any) -> Iterator[Any]:
         path = self._finder.path(unit)
         self._finder.note(unit, position, is_reading=path is not None)
+        unread = self._unread.pop(unit, None)
         if path is None:
             return
         has_moved, version = False, None
@@ -123,6 +132,7 @@ class FileSource(Source):
                 if time.time() - stat.st_ctime > TIMESTAMP_S:
                     version = stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
                 if identity_of(stat) != unit or (version and self._finished.get(unit) == version):
+                    self._unread |= {unit: unread} if unread else {}
                     return
                 with content_of(file) as content:
                     for item in self._read(unit, str(path), stat, content, position, is_packed=content is not file):
@@ -143,7 +153,9 @@ class FileSource(Source):
         except Duplicate as original:
             self._warn(unit, f"{path} is not read while it is a copy of {original}.")
         except (Unreadable, UnicodeError, OSError) as error:
-            self._refuse(unit, f"{path} is not read: {error}.", error, is_new=position is None)
+            message = f"{path} is not read: {error}."
+            self._refuse(unit, message, error, is_new=position is None)
+            self._unread[unit] = unread[0] if unread else time.monotonic(), message
             if version and not isinstance(error, OSError) and self._age_s(stat) > self._wait_s(has_grown=True):
                 self._finished[unit] = version
         finally:
