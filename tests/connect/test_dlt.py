@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from ottla.client import ConfigError
 from ottla.connect import Bad, Record
 from ottla.connect.connectors.dlt import DltSink, DltSource
 from ottla.connect.model import Batch
@@ -94,3 +95,88 @@ print(resolve_configuration(RuntimeConfiguration()).dlthub_telemetry)
 def test_dlt_reports_to_nobody(directory: Path) -> None:
     told = subprocess.run([sys.executable, "-c", REPORTS], check=True, capture_output=True, text=True)
     assert told.stdout.split() == ["False", "False"], "of the program that reads, and of the one that writes"
+
+
+async def written(sink: DltSink, records: list[Record]) -> list[bytes]:
+    """Write records, and return the values of those that are refused."""
+    refused = []
+    while True:
+        try:
+            await sink.write(Batch(records))
+        except Bad as bad:
+            refused.append(bad.record.value)
+            records.remove(bad.record)
+        else:
+            return refused
+
+
+@pytest.mark.slow
+async def test_a_value_is_stored_exactly_or_refused(directory: Path) -> None:
+    duckdb = pytest.importorskip("duckdb", reason="duckdb is not installed")
+    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop"})
+    assert isinstance(sink, DltSink)
+    await sink.open()
+    first = [
+        b'{"i":1,"f":1.5,"d":1.5,"b":true,"t":"2020-01-01T00:00:00Z","s":"x","l":[{"x":1.5}],"cents":1.5}',
+        b'{"d":1234567890123456.789,"long":123456789012345678901234567890,"nano":"2020-01-01T00:00:00.123456789Z"}',
+    ]
+    assert await written(sink, [Record("t", value) for value in first]) == []
+    with duckdb.connect(str(directory / "ottla_shop.duckdb")) as database:
+        database.execute("ALTER TABLE shop.t ALTER cents TYPE DECIMAL(10, 2)")
+    bad = [
+        *(b'{"f":9007199254740993}', b'{"f":1234567890123456.789}', b'{"d":1e-12}', b'{"d":1e29}', b'{"i":"007"}'),
+        *(b'{"i":9223372036854775808}', b'{"b":7}', b'{"t":5}', b'{"t":"2020-01-01T00:00:00.1234567Z"}'),
+        *(b'{"l":[{"x":9007199254740993}]}', b'{"userId":1,"user_id":2}', b'{"a":{"b":1},"a__b":2}'),
+        *(b'{"s":"\\uf026123"}', b'{"cents":1.255}'),
+    ]
+    good = b'{"i":2.5,"f":3,"d":0.000000001,"s":true,"cents":1.25}'
+    assert await written(sink, [Record("other", b'{"a":1}'), *(Record("t", it) for it in (good, *bad))]) == bad
+    with duckdb.connect(str(directory / "ottla_shop.duckdb")) as database:
+        found = database.execute("SELECT d, long, nano, i__v_double, f, s FROM shop.t ORDER BY d").fetchall()
+        assert database.execute("SELECT a FROM shop.other").fetchall() == [(1,)]
+    assert found == [
+        (Decimal("1e-9"), None, None, 2.5, 3, "true"),
+        (Decimal("1.5"), None, None, None, 1.5, "x"),
+        (Decimal("1234567890123456.789"), "1234567890" * 3, "2020-01-01T00:00:00.123456789Z", None, None, None),
+    ]
+
+
+@pytest.mark.slow
+async def test_topics_do_not_replace_the_rows_of_each_other(directory: Path) -> None:
+    pytest.importorskip("duckdb", reason="duckdb is not installed")
+    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "keys": "id"})
+    assert isinstance(sink, DltSink)
+    await sink.open()
+    with pytest.raises(ConfigError, match="one table for the topics"):
+        await sink.write(Batch([Record("a.b", b'{"id":1}'), Record("a_b", b'{"id":1}')]))
+
+
+def test_tombstones_can_be_dead_letters() -> None:
+    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "tombstones": "refuse"})
+    assert isinstance(sink, DltSink)
+    with pytest.raises(Bad, match="cannot delete"):
+        list(sink.describe(Batch([Record("t", None, b"1")])))
+
+
+UNUSUAL = """
+import dlt, pandas
+
+@dlt.resource(table_name=lambda row: "any", primary_key="id")
+def rows():
+    yield {"id": 1, "x": [float("nan")]}
+    yield {"id": 2, "x": 10**30}
+    yield pandas.DataFrame({"id": [3, 4], "x": [0.5, None]})
+"""
+
+
+@pytest.mark.slow
+async def test_a_resource_may_have_dynamic_hints_data_frames_and_any_number(directory: Path) -> None:
+    pytest.importorskip("pandas", reason="pandas is not installed")
+    (directory / "unusual.py").write_text(UNUSUAL)
+    dead, *found = await read_source(configured(DltSource, {"resource": "unusual:rows"}))
+    assert dead[0] == "dead"
+    assert [(key, json.loads(value or b"")["x"]) for _, key, value in found] == [
+        (b"2", 10**30),
+        (b"3", 0.5),
+        (b"4", None),
+    ]

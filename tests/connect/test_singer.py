@@ -152,3 +152,40 @@ async def test_numbers_keep_their_digits_and_invalid_records_are_dead_letters(tm
 async def test_batch_messages_stop_a_tap(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="BATCH"):
         await read_source(lines_tap(tmp_path, '{"type":"BATCH","stream":"s"}', '{"type":"STATE","value":1}'))
+
+
+REFRESHING = """
+import json, sys
+config = json.load(open(sys.argv[2]))
+state = open(sys.argv[4]).read() if len(sys.argv) > 3 else None
+json.dump({"token": config["token"] + 1}, open(sys.argv[2], "w"))
+print(json.dumps({"type": "RECORD", "stream": "s", "record": {"token": config["token"], "state": state}}))
+print('{"type":"STATE","value":{"at":1234567890123456.789}}')
+print('{"type":"STATE"}')
+"""
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+@limited
+async def test_a_tap_gets_back_its_exact_state_and_its_changed_settings(tmp_path: Path, is_file: bool) -> None:
+    (tmp_path / "tap.py").write_text(REFRESHING)
+    (file := tmp_path / "config.json").write_text('{"token": 0}')
+    source = tap(f"{sys.executable} {tmp_path}/tap.py", token=0)
+    source.config = str(file) if is_file else source.config
+    await source.open()
+    _, position = [item async for item in source.read("", None)]
+    stored = json.loads(json.dumps(position.value))
+    (record,) = [item async for item in source.read("", stored) if isinstance(item, Record)]
+    assert record.value == {"token": 1, "state": '{"at":1234567890123456.789}'}
+    assert json.loads(file.read_text()) == {"token": 2 * is_file}
+
+
+@limited
+async def test_any_stream_has_a_topic_and_rows_without_a_key_share_none(tmp_path: Path) -> None:
+    lines = [
+        '{"type":"SCHEMA","stream":"Sheet 1","key_properties":["id"]}',
+        '{"type":"RECORD","stream":"Sheet 1","record":{"a":1}}',
+    ]
+    assert await read_source(lines_tap(tmp_path, *lines)) == [("Sheet_1", None, b'{"a":1}')]
+    with pytest.raises(ConfigError, match="would share the topic Sheet_1"):
+        await read_source(lines_tap(tmp_path, *lines, '{"type":"RECORD","stream":"Sheet_1","record":{}}'))

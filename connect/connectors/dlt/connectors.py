@@ -1,18 +1,21 @@
 """The connectors for dlt. It runs in a process of its own, which speaks as taps and targets of Singer do."""
 
 import asyncio
+import json
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Iterable, Sequence
 from importlib.util import find_spec
-from typing import Any
+from pathlib import Path
+from typing import Any, Literal
 
 from ottla.client import ConfigError
 
 from ...connector import Sink, Source
-from ...model import Batch, CaughtUp, Record
+from ...model import Bad, Batch, CaughtUp, Origin, Record
 from ...tasks.progress import SLOW_S
 from ..singer.reading import read_tap
-from ..singer.writing import messages, note_tombstones, run_target
+from ..singer.writing import by_topic, messages, note_tombstones, run_target
 
 
 def _program(name: str) -> list[str]:
@@ -56,8 +59,8 @@ class DltSource(Source):
 class DltSink(Sink):
     """Writes JSON objects to a destination of dlt, in a table for each topic. New fields become new columns.
 
-    With ``keys``, later rows replace older ones. Without them, a crash may write the last batch again. Records
-    without a value are left out, so deleted rows stay.
+    With ``keys``, later rows replace older ones. Without them, a crash may write the last batch again. A record
+    with a value that its column would change is a dead letter. Rows are never deleted.
     """
 
     destination: str
@@ -72,17 +75,45 @@ class DltSink(Sink):
     """A batch has at most so many records."""
     timeout_s: float = 3600.0
     """A batch that is not written after so many seconds has failed."""
+    tombstones: Literal["skip", "refuse"] = "skip"
+    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 
     async def open(self) -> None:
         """See Connector.open."""
         self._command = _program("target")
+        self._streams: set[str] = set()
+        self._refused: dict[tuple[Origin, bytes], str] = {}  # a run takes seconds, so it names all such records
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
 
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
-        config = {"destination": self.destination, "dataset": self.dataset}
-        await run_target(self._command, config, list(self.describe(batch)), self.timeout_s)
+        self._raise_refused(batch)
+        lines = list(self.describe(batch))
+        self._streams |= {record.topic for record in batch}
+        with tempfile.TemporaryDirectory(prefix="ottla-dlt-") as directory:
+            path = Path(directory) / "report.json"
+            config = {"destination": self.destination, "dataset": self.dataset, "streams": sorted(self._streams)}
+            await run_target(self._command, {**config, "report": str(path)}, lines, self.timeout_s)
+            report = json.loads(path.read_text()) if path.exists() else {}
+        if "shared" in report:
+            raise ConfigError(
+                "dlt has one table for the topics {} and {}, whose rows would replace each other.".format(
+                    *report["shared"]
+                ),
+                hint="Rename one with a transform, such as RegexRouter.",
+            )
+        if report:
+            records = [record for some in by_topic(batch).values() for record in (None, *some)]  # as the lines
+            self._refused = {(it.place, it.value): why for line, why in report["refused"] if (it := records[line])}
+            self._raise_refused(batch)
         note_tombstones(self, batch)
+
+    def _raise_refused(self, batch: Batch) -> None:
+        for record in batch if self._refused else ():
+            if why := self._refused.get((record.place, record.value)):
+                if len(batch) == 1:  # its last attempt
+                    del self._refused[record.place, record.value]
+                raise Bad(record, why)
 
     def identity_fields(self, record: Record) -> Sequence[str]:
         """See Sink.identity_fields."""
@@ -90,4 +121,4 @@ class DltSink(Sink):
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
-        return messages(batch, self.keys)
+        return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")

@@ -1,15 +1,18 @@
 """Runs a source or resource of dlt as a tap of Singer: ``python -m ottla.connect.connectors.dlt.tap --config FILE``."""
 
 import argparse
+import json as standard_json
+import math
 import os
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
 
 from dlt.common.configuration.container import Container
-from dlt.common.json import json
+from dlt.common.json import custom_encode, json
 from dlt.common.pipeline import StateInjectableContext
 from dlt.extract import DltResource
 
@@ -30,16 +33,40 @@ def main() -> None:
         source = made() if callable(made) and not isinstance(made, DltResource) else made
         resources = {source.name: source} if isinstance(source, DltResource) else source.selected_resources
         for name, resource in resources.items():
-            columns = resource.compute_table_schema().get("columns", {})
-            keys = [column for column, about in columns.items() if about.get("primary_key")]
-            _say({"type": "SCHEMA", "stream": name, "schema": {}, "key_properties": keys})
-            for item in resource:
+            for number, item in enumerate(row for found in resource for row in _rows(found)):
+                if not number:  # hints may be functions of an item
+                    columns = resource.compute_table_schema(item).get("columns", {})
+                    keys = [column for column, about in columns.items() if about.get("primary_key")]
+                    _say({"type": "SCHEMA", "stream": name, "schema": {}, "key_properties": keys})
                 _say({"type": "RECORD", "stream": name, "record": item})
     _say({"type": "STATE", "value": {"dlt": json.typed_dumps(context.state)}})
 
 
+def _rows(item: Any) -> Iterable[Any]:
+    """Return the rows of a table of Arrow or pandas, or else the item itself."""
+    rows: Iterable[Any] = (item,)
+    if hasattr(item, "to_pylist"):
+        rows = item.to_pylist()
+    elif hasattr(item, "notna"):  # pandas has NaN for a missing value
+        rows = item.astype(object).where(item.notna(), None).to_dict("records")
+    return rows
+
+
+def _is_finite(value: Any) -> bool:
+    if isinstance(value, dict | list | tuple):
+        return all(map(_is_finite, value.values() if isinstance(value, dict) else value))
+    return not isinstance(value, float) or math.isfinite(value)
+
+
 def _say(message: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps(message) + "\n")
+    """Write a message. dlt's encoder would write null for NaN, and refuses integers beyond 64 bits."""
+    try:
+        line = json.dumps(message)
+    except TypeError:
+        line = ""
+    if not line or ("null" in line and not _is_finite(message)):
+        line = standard_json.dumps(message, default=custom_encode)
+    sys.stdout.write(line + "\n")
 
 
 if __name__ == "__main__":

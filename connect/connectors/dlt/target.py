@@ -13,32 +13,86 @@ from typing import Any
 os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
 
 import dlt
+from dlt.common.schema import Schema
+
+from .columns import Column, Columns, Inexact
+
+Rows = dict[str, dict[int, dict[str, Any]]]
+"""For each stream, its rows by the number of their line."""
 
 
 def main() -> None:
-    """Load all rows of the input. Those with key properties are merged."""
+    """Load all rows of the input, or none. Those with key properties are merged.
+
+    If it loads none, the file ``report`` of the settings says why: ``refused`` has the reason for each line that would
+    not be stored exactly, and ``shared`` has streams that would replace each other's rows.
+    """
     parser = argparse.ArgumentParser()
     parser.add_argument("--config", type=Path, required=True)
     config = json.loads(parser.parse_args().config.read_text())
-    rows: defaultdict[str, dict[object, Any]] = defaultdict(dict)
-    keys: dict[str, list[str]] = {}
+    rows: Rows = defaultdict(dict)
+    keys: list[str] = []
     for number, line in enumerate(sys.stdin.buffer):
         message = json.loads(line, parse_float=_fraction, parse_int=_integer)
-        stream = message["stream"]
         if message["type"] == "SCHEMA":
-            keys[stream] = message["key_properties"]
-        else:  # of several rows with one key, dlt would keep any
-            row = message["record"]
-            rows[stream][tuple(str(row[name]) for name in keys[stream]) or number] = row
+            keys = message["key_properties"]
+        else:
+            rows[message["stream"]][number] = message["record"]
     # With a load that an earlier run has left in its directory, dlt would finish that and ignore the new rows.
     with tempfile.TemporaryDirectory(prefix="ottla-dlt-") as directory:
         dataset = config["dataset"]
         pipeline = dlt.pipeline(f"ottla_{dataset}", directory, destination=config["destination"], dataset_name=dataset)
-        for name, some in rows.items():
-            how: Any = "merge" if keys[name] else "append"
-            columns: Any = keys[name] or None
-            loaded = pipeline.run(list(some.values()), table_name=name, write_disposition=how, primary_key=columns)
-            loaded.raise_on_failed_jobs()
+        pipeline.sync_destination()
+        hints, report = _examine(pipeline, rows, keys, config["streams"])
+        if report:
+            Path(config["report"]).write_text(json.dumps(report))
+        else:
+            pipeline.run(
+                [_resource(name, some, keys, hints[name]) for name, some in rows.items()]
+            ).raise_on_failed_jobs()
+
+
+def _examine(pipeline: Any, rows: Rows, keys: list[str], streams: list[str]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the hints for the columns of each stream, and the report, which is empty if all rows can be loaded."""
+    client = pipeline.destination_client()
+    schema: Schema = client.schema
+    with client:
+
+        def stored(table: str) -> dict[str, Column]:
+            if not hasattr(client, "get_storage_table"):  # it is no SQL database
+                return {}
+            return {
+                schema.naming.normalize_path(name.lower()): it
+                for name, it in client.get_storage_table(table)[1].items()
+            }
+
+        columns = Columns(schema, client.capabilities, stored)
+        owners: dict[str, str] = {}
+        for stream in streams if keys else ():
+            if (owner := owners.setdefault(columns.table(stream), stream)) != stream:
+                return {}, {"shared": [owner, stream]}
+        hints, refused = {}, []
+        for stream, some in rows.items():
+            hints[stream] = columns.choose_types(stream, list(some.values()))
+            for number, row in some.items():
+                try:
+                    columns.check(stream, row, keys)
+                except Inexact as error:
+                    refused.append((number, str(error)))
+    return hints, {"refused": refused} if refused else {}
+
+
+def _resource(name: str, rows: dict[int, dict[str, Any]], keys: list[str], hints: Any) -> Any:
+    # Of several rows with one key, dlt would keep any.
+    last = {tuple(_key(row[field]) for field in keys) or number: row for number, row in rows.items()}
+    how: Any = "merge" if keys else "append"
+    columns: Any = keys or None
+    return dlt.resource([list(last.values())], name=name, write_disposition=how, primary_key=columns, columns=hints)
+
+
+def _key(value: Any) -> str:
+    """Return a part of a key. 1, 1.0 and "1" are the same one, as they are in a column."""
+    return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 
 def _fraction(text: str) -> float | Decimal:
@@ -51,4 +105,10 @@ def _integer(text: str) -> int | Decimal:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except Exception as failure:  # dlt's messages end with general advice, and only the last lines are shown
+        cause: BaseException = failure
+        while inner := cause.__cause__ or cause.__context__:
+            cause = inner
+        sys.exit(f"{type(cause).__name__}: {' '.join(str(cause).split())[:1000]}")

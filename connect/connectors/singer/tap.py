@@ -8,7 +8,7 @@ from typing import Any
 from ...connector import Source
 from ...model import CaughtUp
 from ...tasks.progress import SLOW_S
-from .program import settings_of
+from .program import file_of, settings_of
 from .reading import read_tap
 
 
@@ -21,7 +21,7 @@ class SingerTap(Source):
     command: str
     """The command of the tap, such as ``tap-github`` or ``/venvs/tap/bin/tap-github``."""
     config: str = ""
-    """Its settings as JSON text, or the name of a file with them."""
+    """Its settings as JSON text, or the name of a file with them, which the tap may update."""
     catalog: str = ""
     """The name of a file that selects streams, for taps that need one."""
     topic: str = "{stream}"
@@ -34,6 +34,8 @@ class SingerTap(Source):
     async def open(self) -> None:
         """See Connector.open."""
         self._files = {"config": settings_of(self.config)}
+        if path := file_of(self.config):  # a tap may store new tokens in it
+            self._files["config"] = path
         if self.catalog:
             self._files["catalog"] = settings_of(self.catalog)
         self._due_s = 0.0  # the time of the next run

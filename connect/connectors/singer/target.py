@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Iterable, Sequence
+from typing import Literal
 
 from ...connector import Sink
 from ...model import Batch, Record
@@ -12,7 +13,7 @@ from .writing import messages, note_tombstones, run_target
 class SingerTarget(Sink):
     """Runs a target for each batch of JSON objects. After a crash, the last batch is written again.
 
-    Records without a value are left out, since targets cannot delete.
+    Rows are never deleted, since Singer has no message for that.
     """
 
     command: str
@@ -27,6 +28,8 @@ class SingerTarget(Sink):
     """A batch has at most so many records."""
     timeout_s: float = 3600.0
     """A batch that is not written after so many seconds has failed."""
+    tombstones: Literal["skip", "refuse"] = "skip"
+    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 
     async def open(self) -> None:
         """See Connector.open."""
@@ -44,4 +47,4 @@ class SingerTarget(Sink):
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
-        return messages(batch, self.keys)
+        return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")

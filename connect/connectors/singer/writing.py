@@ -11,13 +11,12 @@ import msgspec
 
 from ...connector import Sink
 from ...model import Bad, Record
-from .program import OBJECTS, running
+from .program import JSON, OBJECTS, running
 
 log = logging.getLogger("ottla.connect")
 
 TYPES: dict[type, str] = {bool: "boolean", int: "integer", float: "number", Decimal: "number"}
 TYPES |= {str: "string", list: "array", dict: "object"}
-_JSON = msgspec.json.Encoder(decimal_format="number")
 
 
 async def run_target(
@@ -41,12 +40,23 @@ def note_tombstones(sink: Sink, records: Sequence[Record]) -> None:
         log.warning("%s cannot delete rows, and skips %d records without a value.", sink.connector_name, count)
 
 
-def messages(records: Sequence[Record], keys: Sequence[str]) -> Iterator[str]:
-    """Yield a schema for each topic, and its records. Those without a value are left out. Raises Bad."""
+def by_topic(records: Sequence[Record]) -> dict[str, list[Record]]:
+    """Return the records that have a value, in the order in which ``messages`` writes them."""
+    found: defaultdict[str, list[Record]] = defaultdict(list)
+    for record in records:
+        if record.value is not None:
+            found[record.topic].append(record)
+    return found
+
+
+def messages(records: Sequence[Record], keys: Sequence[str], *, skips_tombstones: bool = True) -> Iterator[str]:
+    """Yield a schema for each topic, and its records. Raises Bad."""
     rows: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     for record in records:
         if record.value is not None:
             rows[record.topic].append(_row(record, keys))
+        elif not skips_tombstones:
+            raise Bad(record, "the record has no value, and this sink cannot delete rows")
     for topic, some in rows.items():
         schema = {"type": "object", "properties": dict(_properties(some))}
         yield _line({"type": "SCHEMA", "stream": topic, "schema": schema, "key_properties": keys})
@@ -55,7 +65,7 @@ def messages(records: Sequence[Record], keys: Sequence[str]) -> Iterator[str]:
 
 
 def _line(message: dict[str, Any]) -> str:
-    return _JSON.encode(message).decode()
+    return JSON.encode(message).decode()
 
 
 def _row(record: Record, keys: Sequence[str]) -> dict[str, Any]:
