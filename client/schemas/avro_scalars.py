@@ -80,7 +80,17 @@ def scalar(schema: dict[str, Any]) -> Convert:
 
 def default_scalar(schema: dict[str, Any]) -> Convert:
     """Return the function for the default of a type. There, bytes are characters, and times are numbers."""
-    return _SIMPLE.get(schema["type"], _characters)
+    convert: Convert = _SIMPLE.get(schema["type"], _characters)
+    if schema["type"] not in ("float", "double"):
+        return convert
+
+    def number(given: Any, exact: bool) -> Any:
+        try:
+            return float(given) if isinstance(given, str) else convert(given, exact)
+        except ValueError:
+            raise wrong(given, "a number") from None
+
+    return number
 
 
 def _decimal(precision: int, scale: int) -> Convert:

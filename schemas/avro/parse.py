@@ -14,6 +14,7 @@ _STRING_OR_COMMENT = re.compile(r'"(?:\\.|[^"\\])*+"?|//[^\r\n]*|/\*.*?(?:\*/|\Z
 _OF_TYPES = frozenset({"doc", "fields", "items", "name", "namespace", "size", "symbols", "values", "type", "aliases"})
 _OF_FIELDS = frozenset({"default", "doc", "name", "order", "type", "aliases"})
 _ORDERS = ("ascending", "descending", "ignore")
+_NUMBER = re.compile(r"NaN|[+-]?(Infinity|(\d++\.?\d*+|\.\d++)([eE][+-]?\d++)?)", re.ASCII)
 _RANGES = {"int": 1 << 31, "long": 1 << 63}
 
 
@@ -158,7 +159,7 @@ class _Reader:
                 raise SchemaInvalid(f"the order of {place} is {_short(order)}, not {', '.join(_ORDERS)}")
             kind = self.read(each["type"], made.namespace)
             doc, default = each.get("doc"), each.get("default")
-            if self._strict and "default" in each and not _fits(default, kind):
+            if self._strict and "default" in each and not (_is_number_as_text(default, kind) or _fits(default, kind)):
                 raise SchemaInvalid(f"the default of {place} is {_short(default)}, which is no {kind.full_name}")
             more = {key: value for key, value in each.items() if key not in _OF_FIELDS}
             doc = doc if isinstance(doc, str) else None
@@ -170,6 +171,11 @@ class _Reader:
             raise SchemaInvalid(
                 f"{what} is called {name[:100]!r}: names have letters, digits and _, and begin with no digit"
             )
+
+
+def _is_number_as_text(value: Any, kind: Type) -> bool:
+    """Return whether Java converts this default of a field, which is the only way to write NaN."""
+    return kind.kind in ("float", "double") and isinstance(value, str) and _NUMBER.fullmatch(value) is not None
 
 
 def _fits(value: Any, kind: Type) -> bool:

@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any
 
 from ..model import Break, Direction, SchemaInvalid, check_deadline
+from .conditions import Conditions
 from .documents import Document, Node
 from .equality import Equality
 from .limits import Narrower, narrower
@@ -37,6 +38,8 @@ class _Comparison:
         self._failed: dict[_Pair, Break] = {}  # pairs that do not fit, whatever is assumed about others
         self._probes = 0  # alternatives that are being tried: there, the first break decides
         self._steps = 0
+        self._conditions = Conditions(self._equality.holds, self._fits)
+        self._last_fit: dict[int, int] = {}  # the index of a branch, by the identity of its list
 
     def find(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
         for part in followed(reader):
@@ -78,6 +81,7 @@ class _Comparison:
             yield self._other_type(types, wanted, place)
             return
         yield from self._limits(reader.schema, writer, place)
+        yield from (self._narrower(each, place) for each in self._conditions.narrower(reader, writer))
         yield from self._choices(reader, writer, place)
         if "object" in types:
             yield from self._properties(reader, writer, place)
@@ -119,6 +123,8 @@ class _Comparison:
     def _narrower(self, found: Narrower, place: str) -> Break:
         reader, writer = ("none" if each is None else _shown(each) for each in found[1:])
         changed = f"{found.name} {self._direction.changed(reader, writer)}"
+        if reader == writer:
+            changed = f"a definition or keyword that belongs to {found.name} has changed"
         texts = f"allows less than before: {changed}", f"allows more than before: {changed}"
         return self._break(place, texts, f"Keep {found.name} as it was.")
 
@@ -126,23 +132,32 @@ class _Comparison:
 
     def _choices(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
         for name in ("anyOf", "oneOf"):
-            branches = [Node(branch, reader.document) for branch in reader.schema.get(name) or ()]
-            if branches and not self._fits_any(branches, writer):
+            branches = Node(reader.schema.get(name), reader.document)
+            if branches.schema and not self._fits_any(branches, writer):
                 texts = (
                     f"was {_named(writer.types)}, which fits none of its alternatives now",
                     f"is {_named(writer.types)} now, which fits none of its old alternatives",
                 )
                 yield self._break(place, texts, f"Keep the old alternatives in {name}.")
 
-    def _fits_any(self, branches: list[Node], writer: Writer) -> bool:
+    def _fits_any(self, branches: Node, writer: Writer) -> bool:
         """Return whether each type that the writer allows fits a branch."""
-        return any(self._fits(branch, writer) for branch in branches) or (
+        return self._fits_one(branches, writer) or (
             1 < len(writer.types) < len(TYPES)
             and all(
-                any(self._fits(branch, Writer([*writer.parts, one])) for branch in branches)
+                self._fits_one(branches, Writer([*writer.parts, one]))
                 for one in (_OF_TYPE[name] for name in sorted(writer.types))
             )
         )
+
+    def _fits_one(self, branches: Node, writer: Writer) -> bool:
+        """Return whether a branch accepts this. The search begins at the last hit, as lists mostly keep their order."""
+        first, count = self._last_fit.get(id(branches.schema), 0), len(branches.schema)
+        for index in range(first, first + count):
+            if self._fits(Node(branches.schema[index % count], branches.document), writer):
+                self._last_fit[id(branches.schema)] = index % count
+                return True
+        return False
 
     def _fits(self, reader: Node, writer: Writer) -> bool:
         """Return whether a branch accepts this. If not, forget the pairs that fitted on the assumption that it does."""

@@ -1,4 +1,4 @@
-"""Finds limits of a reader's schema that are narrower than a writer's: ranges, lengths, patterns and conditions."""
+"""Finds limits of a reader's schema that are narrower than a writer's: ranges, lengths and patterns."""
 
 from collections.abc import Callable, Iterator
 from fractions import Fraction
@@ -23,18 +23,6 @@ _SIZES: tuple[tuple[str, str, int], ...] = (
     ("maxProperties", "object", 1),
     ("minProperties", "object", -1),
 )
-_CONDITIONS = {
-    "pattern": "string",
-    "contains": "array",
-    "propertyNames": "object",
-    "dependencies": "object",
-    "dependentRequired": "object",
-    "dependentSchemas": "object",
-    "not": "",
-    "if": "",
-}
-"""Attributes that must be the same, with the type that they concern. To compare their meaning is beyond this."""
-_PARTS = {"contains": ("minContains", "maxContains"), "if": ("then", "else")}
 
 
 def narrower(schema: dict[str, Any], writer: Writer) -> Iterator[Narrower]:
@@ -49,16 +37,8 @@ def narrower(schema: dict[str, Any], writer: Writer) -> Iterator[Narrower]:
                 yield Narrower(name, schema[name], written)
     if schema.get("uniqueItems") is True and "array" in types and True not in writer.all("uniqueItems"):
         yield Narrower("uniqueItems", True, None)
-    for name, kind in _CONDITIONS.items():
-        if name in schema and (not kind or kind in types) and not _has_same(schema, writer, name):
-            yield Narrower(name, schema[name], next(writer.all(name), None))
-
-
-def _has_same(schema: dict[str, Any], writer: Writer, name: str) -> bool:
-    names = (name, *_PARTS.get(name, ()))
-    if name == "pattern" and schema[name] in ("", ".*", "^.*$"):
-        return True
-    return any(all(part.schema.get(each) == schema.get(each) for each in names) for part in writer.parts)
+    if "string" in types and schema.get("pattern", "") not in ("", ".*", "^.*$", *writer.all("pattern")):
+        yield Narrower("pattern", schema["pattern"], next(writer.all("pattern"), None))
 
 
 def _size(writer: Writer, name: str, kind: str, sign: int) -> int | None:

@@ -11,6 +11,7 @@ from .documents import ANNOTATIONS, Node
 TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """``number`` stands for the numbers that are not whole."""
 ALTERNATIVES_MAX = 500
+"""Combinations of alternatives that are told apart, beyond those of the longest list."""
 PATTERN_BYTES_MAX = 1 << 20
 _OF_VALUES = {type(None): "null", bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}
 
@@ -87,6 +88,7 @@ class Writer:
     def alternatives(self) -> list["Writer"]:
         """Return a writer for each case that ``anyOf`` and ``oneOf`` distinguish, unless there are too many."""
         found: list[Writer] = []
+        longest = 0
         pending: list[tuple[Writer, frozenset[tuple[int, str]]]] = [(self, frozenset())]
         while pending:
             writer, opened = pending.pop()
@@ -96,7 +98,8 @@ class Writer:
                 continue
             name, branches = choice
             pending += [(Writer([*writer.parts, branch]), opened | {name}) for branch in reversed(branches)]
-            if len(found) + len(pending) > ALTERNATIVES_MAX:
+            longest = max(longest, len(branches))
+            if len(found) + len(pending) > longest + ALTERNATIVES_MAX:
                 return [self]
         return found
 
@@ -154,9 +157,12 @@ def rest_of(part: Node) -> Node:
 
 def item_of(part: Node, number: int | None) -> Node:
     """Return the schema of an item: the one at this place, or that of the others."""
-    items, first = part.schema.get("items", True), part.schema.get("prefixItems")
+    rest = part.schema.get("unevaluatedItems")
+    if not isinstance(rest, dict | bool) or part.schema.keys() & {"allOf", "anyOf", "oneOf", "$ref", "if", "contains"}:
+        rest = True
+    items, first = part.schema.get("items", rest), part.schema.get("prefixItems")
     if isinstance(items, list):
-        first, items = items, part.schema.get("additionalItems", True)
+        first, items = items, part.schema.get("additionalItems", rest)
     if number is not None and isinstance(first, list) and number < len(first):
         items = first[number]
     return Node(items, part.document)

@@ -97,12 +97,13 @@ class _Comparison:
 
     def _moved(self, reader: DescriptorProto, writer: DescriptorProto, name: str) -> Iterator[Break]:
         """Find fields that could be set at the same time, and exclude each other for the reader."""
-        alone = {field.number for field in writer.field if not _in_oneof(field)}
+        # The writer sets one field of each group at most. Indexes of oneofs are negated, to differ from numbers.
+        groups = {field.number: -field.oneof_index if _in_oneof(field) else field.number for field in writer.field}
         for number, oneof in enumerate(reader.oneof_decl):
             members = [field for field in reader.field if _in_oneof(field) and field.oneof_index == number]
-            moved = [field.name for field in members if field.number in alone]
+            moved = {groups[field.number]: field.name for field in members if field.number in groups}
             if len(moved) > 1:
-                fields = ", ".join(moved)
+                fields = ", ".join(moved.values())
                 texts = f"has {fields} now, which could be set together", f"had {fields}, which can be set together now"
                 yield self._break(f"{name}.{oneof.name}", texts, "Keep the fields as they were, and add new ones.")
 

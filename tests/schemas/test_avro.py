@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from ottla.client.schemas.avro_scalars import default_scalar
 from ottla.schemas.avro.compare import breaks
 from ottla.schemas.avro.parse import parse
 from ottla.schemas.avro.text import to_text
@@ -58,3 +59,13 @@ def test_a_break_names_its_cause_and_its_remedy() -> None:
 def test_nonsense_is_refused_with_a_reason(text: str) -> None:
     with pytest.raises(SchemaInvalid, match=r"\w"):
         parse(text)
+
+
+@pytest.mark.parametrize("default", ["NaN", "-Infinity", "1.5"])
+def test_the_default_of_a_double_may_be_a_number_as_text(default: str) -> None:
+    def record(default: str) -> object:
+        return {"type": "record", "name": "R", "fields": [{"name": "a", "type": "double", "default": default}]}
+
+    assert read(record(default)) is not None
+    assert read(record(f"{default} or so")) is None
+    assert repr(default_scalar({"type": "double"})(default, False)) == repr(float(default))

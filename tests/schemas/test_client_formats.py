@@ -91,7 +91,7 @@ def test_every_other_method_of_the_client(registry: SchemaRegistryClient) -> Non
     guid = registry.register_schema_full_response("more", schema).guid
     assert registry.get_schema_by_guid(guid).schema_str == '"int"'
     assert registry.get_schema_types() == ["JSON", "PROTOBUF", "AVRO"]
-    assert registry.get_contexts() == ["."]
+    assert "." in registry.get_contexts()  # other tests of this cluster have contexts of their own
     assert registry.update_mode("more", "READONLY") == registry.get_mode("more") == "READONLY"
     assert registry.delete_mode("more") == "READONLY"
     assert registry.get_global_mode() == "READWRITE"

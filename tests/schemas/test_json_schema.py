@@ -73,10 +73,52 @@ def found(new: object, old: object, direction: Direction = READS_OLD) -> list[st
         (False, TEXT, ["The whole value"]),
         (True, TEXT, []),
         ({"not": WHOLE}, TEXT, ["The whole value"]),
+        ({"not": WHOLE}, {"not": NUMBER}, []),
+        ({"not": NUMBER}, {"not": WHOLE}, ["The whole value"]),
+        ({"not": {"const": True}}, {"not": {"const": 1}}, ["The whole value"]),
+        ({"dependencies": {"a": ["b"]}}, {"dependencies": {"a": ["b", "c"], "d": ["a"]}}, []),
+        ({"dependencies": {"a": ["b", "c"]}}, {"dependencies": {"a": ["b"]}}, ["The whole value"]),
+        ({"dependentSchemas": {"a": closed()}}, {"dependentSchemas": {"a": closed(), "b": False}}, []),
+        ({"contains": TEXT}, {"contains": TEXT, "minContains": 2, "maxContains": 3}, []),
+        ({"contains": TEXT, "minContains": 2}, {"contains": TEXT}, ["The whole value"]),
+        ({"contains": NUMBER, "maxContains": 1}, {"contains": WHOLE, "maxContains": 1}, ["The whole value"]),
+        ({"propertyNames": {"maxLength": 3}}, {"propertyNames": {"maxLength": 2}}, []),
+        ({"unevaluatedItems": TEXT}, {"prefixItems": [WHOLE], "unevaluatedItems": TEXT}, ["[0]"]),
+        ({"prefixItems": [TEXT], "unevaluatedItems": TEXT}, {"unevaluatedItems": TEXT}, []),
     ],
 )
 def test_what_fits_together(new: object, old: object, places: list[str]) -> None:
     assert found(new, old) == places
+
+
+NAMED = {"$ref": "#/$defs/named"}
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        {"not": NAMED},
+        {"contains": NAMED},
+        {"propertyNames": NAMED},
+        {"dependencies": {"a": NAMED}},
+        {"dependentSchemas": {"a": NAMED}},
+        {"if": NAMED, "then": False},
+        {"if": TEXT, "else": NAMED},
+    ],
+)
+def test_a_condition_changes_with_the_schema_that_it_refers_to(condition: dict[str, Any]) -> None:
+    old, new = (condition | {"$defs": {"named": {"const": value}}} for value in "ab")
+    assert found(new, old) == ["The whole value"]
+    assert found(old | {"minLength": 0}, old) == []
+
+
+def test_changed_alternatives_in_the_same_order_take_steps_in_proportion(monkeypatch: pytest.MonkeyPatch) -> None:
+    count = 510  # more than writers.ALTERNATIVES_MAX
+    monkeypatch.setattr("ottla.schemas.json_schema.compare.STEPS_MAX", 10 * count)
+    old, new = ([closed(kind={"const": n}, v=kind) for n in range(count)] for kind in (WHOLE, NUMBER))
+    assert found({"oneOf": new}, {"oneOf": old}) == []
+    assert found({"oneOf": new[4::-1]}, {"oneOf": old[:5]}) == []
+    assert found({"oneOf": new[1:5]}, {"oneOf": old[:5]}) == ["The whole value"]
 
 
 def test_lenient_subjects_may_change_open_and_closed_objects() -> None:

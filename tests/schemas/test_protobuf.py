@@ -85,6 +85,7 @@ def message(fields: str, more: str = "") -> Text:
 
 
 ITEM = "message Item { int64 id = 1; }"
+BOTH = "oneof x { int32 a = 1; int32 b = 2; }"
 
 
 @pytest.mark.parametrize(
@@ -108,6 +109,10 @@ ITEM = "message Item { int64 id = 1; }"
         (message("map<string, string> a = 1;"), message("map<string, int64> a = 1;"), ["Order.a[value]"]),
         (message("oneof x { int32 a = 1; int32 b = 2; }"), message("int32 a = 1; int32 b = 2;"), ["Order.x"]),
         (message("oneof x { int32 a = 1; }"), message("int32 a = 1;"), []),
+        (message(BOTH), message("int32 a = 1; oneof x { int32 b = 2; }"), ["Order.x"]),
+        (message(BOTH), message("oneof x { int32 a = 1; } oneof y { int32 b = 2; }"), ["Order.x"]),
+        (message(BOTH), message("oneof y { int32 a = 1; int32 b = 2; }"), []),
+        (message("oneof x { int32 a = 1; } oneof y { int32 b = 2; }"), message(BOTH), []),
         (message("oneof x { int32 a = 1; }"), message("oneof x { int32 a = 1; int32 b = 2; }"), ["Order.b"]),
         (message(""), message("oneof x { int32 a = 1; int32 b = 2; }"), []),
         (
