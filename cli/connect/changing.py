@@ -44,4 +44,6 @@ def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Remove a connector."""
     confirm(f"Remove the connector {name}?", yes)
     _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
-    talk(f"Removed {name}. If it comes back, it goes on where it was, unless it had a replication slot.")
+    talk(
+        f"Removed {name}. If it comes back, it goes on where it was, unless it had a replication slot or MQTT session."
+    )

@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 import pytest
 
 from ottla.client import ConfigError
+from ottla.connect import Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
@@ -118,3 +119,45 @@ async def test_each_source_has_its_session_and_gets_a_retained_message_once() ->
             await send(topic, topic)
         assert await read("meters", "meters/#", "meters/2") == [b"meters/1"]
         assert await read("doors", "doors/#", "doors/2") == [b"doors/2"]
+
+
+@pytest.mark.real_system
+@limited
+async def test_removing_a_source_ends_its_session_unless_others_may_share_it(caplog: pytest.LogCaptureFixture) -> None:
+    with mosquitto() as url:
+        settings = {"use": "mqtt-source", "url": url, "filters": "a", "topic": "t"}
+
+        async def is_lost(position: dict[str, Any]) -> bool:
+            caplog.clear()
+            source: Any = check_connector("doors", settings).make()
+            await source.open()
+            async with aclosing(source.read("", position)) as items:
+                await anext(items)
+            await source.close()
+            return "the broker has lost its session" in caplog.text
+
+        for client, is_removed in (("ottla-doors", True), ("ottla", False)):
+            position = {"number": 0, "client": client, "filters": ["a"]}
+            assert [await is_lost(position), await is_lost(position)] == [True, False]
+            removed: Any = check_connector("doors", settings).make()
+            removed.stored_positions = [position]
+            assert await removed.remove() is is_removed
+            assert await is_lost(position) is is_removed
+
+
+@pytest.mark.real_system
+@limited
+async def test_messages_of_qos_0_that_were_not_stored_are_reported(caplog: pytest.LogCaptureFixture) -> None:
+    with mosquitto() as url:
+        from paho.mqtt import publish
+
+        settings = {"use": "mqtt-source", "url": url, "filters": "a", "topic": "t"}
+        source: Any = check_connector("doors", settings).make()
+        await source.open()
+        async with aclosing(source.read("", None)) as items:
+            await anext(items)
+            await asyncio.to_thread(publish.single, "a", "x", 0, False, "127.0.0.1", int(url.rpartition(":")[2]))
+            while not isinstance(await anext(items), Record):
+                pass
+        await source.close()
+        assert "doors may have lost 1 messages of QoS 0" in caplog.text

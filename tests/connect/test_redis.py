@@ -145,3 +145,60 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
         ledger.stored = dict.fromkeys(ledger.stored, b'{"position":"1-0"}')  # a released one
         await client.xadd("short", {"v": "next"})
         assert await read() == [b"next"]
+
+
+@limited
+async def test_headers_replace_no_field_and_a_foreign_entry_holds_the_sink(url: str) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSink
+
+    headers = ("value", b"1"), ("key", b"2"), ("header.key", b"3"), ("via", b"4"), ("via", b"5")
+    sink = configured(RedisSink, {"url": url})
+    assert isinstance(sink, RedisSink)
+    await sink.open()
+    try:
+        async with Redis.from_url(url) as client:
+            await sink.write(Batch([Record("named", None, b"k", headers, partition=0, offset=0)]))
+            client.set_response_callback("XRANGE", lambda response, **_: response[0][1])
+            expected = b"header.value 1 header.key 2 header.header.key 3 via 4 via 5 key k"
+            assert await client.xrange("named-0") == expected.split()
+            await client.xadd("named-0", {"a": "b"})
+            with pytest.raises(DestinationError, match="another program writes to the stream named-0"):
+                await sink.write(Batch([Record("named", b"v", partition=0, offset=1)]))
+    finally:
+        await sink.close()
+
+
+@limited
+async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
+    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSource, source
+
+    monkeypatch.setattr(source, "WAIT_MS", None)
+    ledger = testing.MemoryLedger()
+    async with Redis.from_url(url) as client:
+
+        async def read(*numbers: int, deleted: str = "99-0") -> list[bytes | None]:
+            for number in numbers:
+                await client.xadd("gaps", {"v": number}, id=f"{number}-0")
+            await client.xdel("gaps", deleted)
+            caplog.clear()
+            before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "gaps", "value": "v"})
+            return [value for _, _, value in await read_source(made, ledger)][before:]
+
+        assert await read(1, 2) == [b"1", b"2"]
+        assert await read(3, deleted="2-0") == [b"3"]
+        assert "missed" not in caplog.text
+        assert await read(4, 5, 6, deleted="5-0") == [b"4", b"6"]
+        assert "has missed 1 entries of gaps after 3-0" in caplog.text
+        await client.delete("gaps")
+        assert await read(7) == [b"7"]
+        assert "gaps was created again" in caplog.text
+        await client.execute_command("XADD", "gaps", "8-0", "v", "a", "v", "b")
+        await client.execute_command("XADD", "gaps", "9-0", "v", "c", "other", "a", "other", "b")
+        assert sorted(await read()) == [b"c", b"the entry has the field v several times"]
+        assert "missed" not in caplog.text

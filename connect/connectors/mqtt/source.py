@@ -29,6 +29,8 @@ CLIENT_MAX = 23
 PORTS = {"mqtt": 1883, "mqtts": 8883}
 REFUSED = {"Bad user name or password", "Not authorized", "Unsupported protocol version", "Client identifier not valid"}
 """Reasons of a broker that time does not mend."""
+LOST = "%s may have lost %d messages of QoS 0: it ended before they were stored, and the broker does not repeat them."
+CONNECT_S = 10.0
 BUFFER_BYTES, MESSAGE_BYTES = 16 << 20, 500
 """The connection is not read while messages of so many bytes wait. Each takes some memory beside its payload."""
 
@@ -64,14 +66,15 @@ class MqttSource(Source):
         self._waiting_bytes = 0
         self._unconfirmed: deque[tuple[int, MQTTMessage]] = deque()
 
-    async def _connect(self, client: str, subscribed: list[str] | None) -> None:
+    async def _connect(self, client: str, subscribed: list[str] | None, *, clean: bool = False) -> None:
         """Connect. The broker keeps messages for a client with a name. ``subscribed`` is None for a new session."""
         self._subscribed, self._asked = subscribed, list[str]()
+        self._is_persistent = bool(client) and not clean
         address = urlsplit(self.url.reveal())
         self._mqtt = Client(
             CallbackAPIVersion.VERSION2,
             client_id=client,
-            clean_session=not client,
+            clean_session=not self._is_persistent,
             protocol=MQTTProtocolVersion.MQTTv311,
             reconnect_on_failure=False,
             manual_ack=True,
@@ -81,6 +84,7 @@ class MqttSource(Source):
         if address.username:
             self._mqtt.username_pw_set(unquote(address.username), unquote(address.password or ""))
         self._mqtt.on_connect, self._mqtt.on_subscribe = self._connected, self._acknowledged
+        self._wanted = [] if clean else self.filters
         self._mqtt.on_disconnect = lambda *about: self._came(ConnectionError(f"the MQTT broker has gone: {about[-2]}"))
         self._mqtt.on_message = lambda _client, _data, message: self._received(message)
         await asyncio.to_thread(self._mqtt.connect, address.hostname or "", address.port or PORTS[address.scheme])
@@ -95,6 +99,31 @@ class MqttSource(Source):
             self._mqtt.on_disconnect = None
             self._mqtt.disconnect()
             await asyncio.to_thread(self._mqtt.loop_stop)
+            left: list[News] = [message for _, message in self._unconfirmed]
+            left += [self._waiting.get_nowait() for _ in range(self._waiting.qsize())]
+            lost = sum(isinstance(each, MQTTMessage) and each.qos == 0 for each in left)
+            self._unconfirmed.clear()
+            if lost and self._is_persistent:
+                log.warning(LOST, self.connector_name, lost)
+
+    async def remove(self) -> bool:
+        """End the source's session. A broker discards it when the same client connects with a clean session."""
+        if not self.stored_positions:
+            return False
+        position = self.stored_positions[0]
+        client = position["client"] if isinstance(position, dict) else self.client
+        if client == MqttSource.client:
+            log.warning("%s leaves the MQTT session %s, which other sources may share.", self.connector_name, client)
+            return False
+        await self.open()
+        try:
+            await self._connect(client, None, clean=True)
+            async with asyncio.timeout(CONNECT_S):
+                if isinstance(news := await self._waiting.get(), Exception):
+                    raise news
+        finally:
+            await self.close()
+        return True
 
     def _connected(self, client: Client, _data: Any, flags: Any, reason: Any, _properties: Any) -> None:
         """Change the subscriptions, in the client's thread. Subscribing again would repeat retained messages."""
@@ -109,7 +138,7 @@ class MqttSource(Source):
         present = (self._subscribed or []) if flags.session_present else []
         if removed := [name for name in present if name not in self.filters]:
             client.unsubscribe(removed)
-        self._asked = [name for name in self.filters if name not in present]
+        self._asked = [name for name in self._wanted if name not in present]
         if self._asked:
             client.subscribe([(name, 1) for name in self._asked])
         else:

@@ -1,6 +1,8 @@
 """The sink for streams of Redis, exactly once."""
 
+import re
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import Any
 
 from redis.exceptions import ResponseError
@@ -16,6 +18,9 @@ OFFSET_MAX = 10**12
 """Redis numbers entries by the time in milliseconds, which is larger."""
 OLDER = "equal or smaller"
 """Redis refuses an entry so if the stream has it, or a later one."""
+RESERVED = re.compile(r"(header\.)*(key|value)")
+"""Names of headers that get the prefix ``header.``, so that no two names become the same."""
+FOREIGN = "another program writes to the stream {}."
 
 
 class RedisSink(Sink):
@@ -55,22 +60,21 @@ class RedisSink(Sink):
         for place in partitions:
             name = self._name(*place)
             if await self._redis.exists(name):
-                last = (await self._redis.xinfo_stream(name))["last-generated-id"]
-                found[place] = int(last.partition(b"-")[0])
+                found[place] = await self._last(name)
                 if found[place] > OFFSET_MAX:
-                    raise ConfigError(f"another program writes to the stream {name}.", hint="Set stream.")
+                    raise ConfigError(FOREIGN.format(name), hint="Set stream.")
         return found
+
+    async def _last(self, stream: str) -> int:
+        return int((await self._redis.xinfo_stream(stream))["last-generated-id"].partition(b"-")[0])
 
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
+        names = [self._name(record.topic, record.partition or 0) for record in batch]
+        trim = ("MAXLEN", "~", self.length) if self.length else ()
         async with self._redis.pipeline(transaction=True) as pipeline:
-            for record in batch:
-                pipeline.xadd(
-                    self._name(record.topic, record.partition or 0),
-                    _fields(record),
-                    id=_number(record),
-                    maxlen=self.length or None,
-                )
+            for name, record in zip(names, batch, strict=True):  # xadd() takes no repeated fields
+                pipeline.execute_command("XADD", name, *trim, _number(record), *chain.from_iterable(_fields(record)))
             try:
                 answers = await pipeline.execute(raise_on_error=False)
             except ResponseError as error:  # such as a replica, or maxmemory
@@ -78,23 +82,27 @@ class RedisSink(Sink):
             for answer in answers:
                 if isinstance(answer, Exception) and not (isinstance(answer, ResponseError) and OLDER in str(answer)):
                     raise DestinationError(f"Redis refuses entries: {answer}") from answer
+        for name in {name for name, answer in zip(names, answers, strict=True) if isinstance(answer, Exception)}:
+            if await self._last(name) > OFFSET_MAX:  # the refused entries are no repetitions
+                raise DestinationError(FOREIGN.format(name))
 
     def describe(self, batch: Batch) -> Iterable[str]:
         """See Sink.describe."""
         for record in batch:
             name = self._name(record.topic, record.partition or 0)
-            yield f"XADD {name} {_number(record)} {_fields(record)}"
+            fields = ", ".join(f"{field!r}: {value!r}" for field, value in _fields(record))
+            yield f"XADD {name} {_number(record)} {{{fields}}}"
 
 
 def _number(record: Record) -> str:
     return f"{record.place.offset + 1}-{record.place.part}"
 
 
-def _fields(record: Record) -> dict[Any, Any]:
-    """Return the fields of an entry. A record without a value has no such field."""
-    fields: dict[Any, Any] = {name: value or b"" for name, value in record.headers}
+def _fields(record: Record) -> list[tuple[str, Any]]:
+    """Return the fields of an entry. A record without a value has no such field, unless the entry would be empty."""
+    fields = [(f"header.{name}" if RESERVED.fullmatch(name) else name, value or b"") for name, value in record.headers]
     if record.key is not None:
-        fields["key"] = record.key
+        fields.append(("key", record.key))
     if record.value is not None or not fields:
-        fields["value"] = record.value or b""
+        fields.append(("value", record.value or b""))
     return fields

@@ -1,6 +1,7 @@
 """The source for streams of Redis."""
 
 import logging
+from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -12,6 +13,7 @@ from .server import connected
 log = logging.getLogger("ottla.connect")
 
 TRIMMED = "%s has missed %s entries of %s after %s: they were removed before it read them."
+RECREATED = "%s may have missed entries after %s: %s was created again, or restored from an older copy."
 ENTRIES_AT_ONCE, WAIT_MS = 1_000, 1_000
 RESPONSE_S = 5.0
 
@@ -33,6 +35,7 @@ class RedisSource(Source):
     async def open(self) -> None:
         """See Connector.open."""
         self._redis = connected(self.url)
+        self._redis.set_response_callback("XREAD", _entries)
         await self._redis.ping()
 
     async def close(self) -> None:
@@ -51,19 +54,18 @@ class RedisSource(Source):
             async with self._redis.pipeline(transaction=True) as pipeline:
                 pipeline.xinfo_stream(unit)
                 pipeline.xread({unit: last or "0-0"}, ENTRIES_AT_ONCE)
-                info, found = await pipeline.execute(raise_on_error=False)
-            if isinstance(found, Exception):
-                raise found
+                info, entries = await pipeline.execute(raise_on_error=False)
+            if isinstance(entries, Exception):
+                raise entries
             if last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last):
                 log.warning("%s reads %s from its start: it was created again.", self.connector_name, unit)
                 last = count = None
                 continue
-            if not found:
+            if not entries:
                 if await self._redis.xread({unit: last or "0-0"}, 1, WAIT_MS):
                     continue
                 yield CaughtUp(RESPONSE_S)
                 return
-            entries = found[0][1]
             count = self._counted(unit, info if isinstance(info, dict) else {}, last, count, entries)
             last = entries[-1][0].decode()
             made = [self._record(unit, fields) for _, fields in entries]
@@ -75,25 +77,33 @@ class RedisSource(Source):
     def _counted(
         self, stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
     ) -> int | None:
-        """Return the count after these entries, and report those that were trimmed before they were read."""
+        """Return the count after these entries, and report those that were removed before they were read."""
         added: int | None = info.get("entries-added")  # from Redis 7 on
+        before = count  # entries that were read or removed, without these
         if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone
-            removed = None if added is None else added - info["length"]
-            if last and removed is not None and count is not None:
-                if removed > count:
-                    self.skipped_records += removed - count
-                    log.warning(TRIMMED, self.connector_name, removed - count, stream, last)
-            elif last:
+            before = None if added is None else added - info["length"]
+            if last and (before is None or count is None):
                 log.warning(TRIMMED, self.connector_name, "perhaps some", stream, last)
-            count = removed
-        if info.get("last-generated-id") == entries[-1][0]:
-            return added
-        return None if count is None else count + len(entries)
+        elif info.get("last-generated-id") == entries[-1][0]:
+            before = None if added is None else added - len(entries)
+        if before is not None and count is not None:
+            if before > count:
+                self.skipped_records += before - count
+                log.warning(TRIMMED, self.connector_name, before - count, stream, last)
+            elif before < count:
+                log.warning(RECREATED, self.connector_name, last, stream)
+        return None if before is None else before + len(entries)
 
-    def _record(self, stream: str, fields: dict[bytes, bytes]) -> Record | Bad:
-        """Return an entry as a record."""
+    def _record(self, stream: str, flat: list[bytes]) -> Record | Bad:
+        """Return an entry as a record. ``flat`` has its names and values in turn; a name may be repeated."""
         topic = self.topic.replace("{stream}", stream)
+        pairs = list(zip(flat[::2], flat[1::2], strict=True))
+        fields = dict(pairs)
         key = fields.get(self.key.encode()) if self.key else None
+        for name, times in Counter(flat[::2]).items() if len(fields) < len(pairs) else ():
+            shown = name.decode(errors="backslashreplace")
+            if times > 1 and (not self.value or shown in (self.value, self.key)):
+                return Bad(Record(topic, repr(pairs), key), f"the entry has the field {shown:.100} several times")
         if self.value and self.value.encode() in fields:
             return Record(topic, fields[self.value.encode()], key)
         if self.value:
@@ -104,6 +114,12 @@ class RedisSource(Source):
             whole = Record(topic, repr(fields), key)
             return Bad(whole, "a field is no text. Set value to the name of the field that you need.")
         return Record(topic, value, key)
+
+
+def _entries(response: Any, **_options: Any) -> list[Any]:
+    """Return the entries in a response to XREAD of one stream. The library's own parser drops repeated fields."""
+    streams = dict(response or ())  # a map in RESP3, and pairs in RESP2
+    return next(iter(streams.values()), [])
 
 
 def _id(text: bytes | str) -> tuple[int, ...]:
