@@ -49,7 +49,14 @@ class _Comparison:
                 yield from self._once((id(part.schema), writer.key, False), self._cases(part, writer, place))
 
     def _cases(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
-        for written in writer.alternatives():
+        cases = writer.alternatives()
+        if _becomes_exclusive(reader, writer, cases):
+            texts = (
+                "has oneOf in place of anyOf now, and old records may fit several alternatives",
+                "has anyOf in place of oneOf now, and older programs refuse what fits several alternatives",
+            )
+            yield self._break(place, texts, "Keep the keyword as it was.")
+        for written in cases:
             if written.is_impossible:
                 continue
             if reader.schema is False:
@@ -249,6 +256,22 @@ class _Comparison:
         for number in range(count):
             yield from self.find(item_of(reader, number), writer.of_item(number), f"{place}[{number}]")
         yield from self.find(item_of(reader, None), writer.of_item(None), f"{place}[]")
+
+
+def _becomes_exclusive(reader: Node, writer: Writer, cases: list[Writer]) -> bool:
+    """Return whether a reader has ``oneOf`` for a writer's ``anyOf``, with alternatives that may overlap."""
+    branches = reader.schema.get("oneOf") if isinstance(reader.schema, dict) else None
+    if not isinstance(branches, list) or not writer.has_any_of:
+        return False
+    if any(any(case.all("oneOf")) for case in cases):  # the anyOf is another list, beside or around the oneOf
+        return False
+    options = [Writer([Node(branch, reader.document)]) for branch in branches]
+    for name in frozenset[str]().union(*(case.types for case in cases)):
+        lists = [option.values for option in options if name in option.types and not option.is_impossible]
+        keys = [key for values in lists for key in set(map(_key, values or ()))]
+        if len(lists) > 1 and (None in lists or len(set(keys)) < len(keys)):
+            return True
+    return False
 
 
 def _single_items(schema: dict[str, Any]) -> int:

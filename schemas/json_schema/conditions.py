@@ -32,6 +32,8 @@ class Conditions:
         for name, kind in _TYPES.items():
             if name not in reader.schema or (kind and kind not in writer.types):
                 continue
+            if name == "if" and reader.schema.keys().isdisjoint(("then", "else")):  # it refuses nothing
+                continue
             parts = [part for part in writer.parts if name in part.schema]
             if name.startswith("depend"):
                 is_implied = self._has_dependencies(name, reader, parts)

@@ -103,6 +103,11 @@ class Writer:
                 return [self]
         return found
 
+    @property
+    def has_any_of(self) -> bool:
+        """Whether a value may fit several alternatives of an ``anyOf``, of which none is chosen yet."""
+        return any(name == "anyOf" and len(branches) > 1 for (_, name), branches in self._choices())
+
     def _choices(self) -> Iterator[tuple[tuple[int, str], list[Node]]]:
         """Yield the lists of alternatives of which none is among the parts yet."""
         chosen = {id(part.schema) for part in self.parts}
