@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, closing
 from typing import Any
 
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Record
+from ottla.connect import Bad, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
@@ -161,3 +161,38 @@ async def test_messages_of_qos_0_that_were_not_stored_are_reported(caplog: pytes
                 pass
         await source.close()
         assert "doors may have lost 1 messages of QoS 0" in caplog.text
+
+
+@limited
+async def test_a_message_whose_topic_is_no_text_is_a_dead_letter_and_is_acknowledged() -> None:
+    """Mosquitto refuses such a topic from its publisher, so this broker is one that does not check it."""
+    pytest.importorskip("paho.mqtt")
+    acknowledged: asyncio.Queue[bytes] = asyncio.Queue()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def packet() -> bytes:
+            return await reader.readexactly((await reader.readexactly(2))[1])
+
+        with closing(writer):
+            await packet()
+            writer.write(b"\x20\x02\x00\x00")  # CONNACK
+            writer.write(b"\x90\x03" + (await packet())[:2] + b"\x01")  # SUBACK
+            for number, topic in enumerate((b"a/\xff", b"a/b"), 1):
+                writer.write(b"\x32\x08\x00\x03" + topic + bytes([0, number]) + b"x")  # PUBLISH with QoS 1
+            acknowledged.put_nowait(await packet() + await packet())
+            await reader.read()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        url = f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        source = check_connector("doors", {"use": "mqtt-source", "url": url, "filters": "a/#", "topic": "t"}).make()
+        ledger, dead = MemoryLedger(), list[Bad]()
+        task = SourceTask(source, ledger, lambda _, bad: dead.append(bad), quiet_commit_s=0)  # type: ignore[arg-type]
+        running = asyncio.create_task(task.run())
+        try:
+            assert await until(ledger, running, 1) == [("t", b"a/b", b"x")]
+            assert await acknowledged.get() == b"\x00\x01\x00\x02"
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
+    assert [(bad.record.key, bad.record.value) for bad in dead] == [(b"a/\xff", b"x")]
+    assert "is not UTF-8" in str(dead[0])

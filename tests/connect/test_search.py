@@ -9,6 +9,7 @@ from ottla.client import connect
 from ottla.client.testing import cluster
 from ottla.connect import Bad, Record
 from ottla.connect.connectors.search import SearchSink
+from ottla.connect.connectors.search.sink import _check
 from ottla.connect.model import Batch, DestinationError
 from ottla.connect.settings import configured
 from ottla.connect.tasks.apart import write_apart
@@ -18,12 +19,50 @@ from tests.connect.servers import opensearch
 
 
 @pytest.mark.real_system
-async def test_documents_are_those_of_the_last_records() -> None:
+async def test_documents_are_those_of_the_last_records(caplog: pytest.LogCaptureFixture) -> None:
     with opensearch() as url:
         await check_documents(url)
         await check_refusals(url)
         await check_held(url)
         await check_moved_keys(url)
+        await check_rollover(url, caplog)
+
+
+@limited
+async def check_rollover(url: str, caplog: pytest.LogCaptureFixture) -> None:
+    """An alias is reported once it has a second index, where updates and deletions do not arrive."""
+    sink = configured(SearchSink, {"url": url})
+    assert isinstance(sink, SearchSink)
+    async with ClientSession(url, raise_for_status=True) as http:
+        await http.put("/rolled-000001", json={"aliases": {"rolled": {"is_write_index": True}}})
+        await sink.open()
+        try:
+            await sink.write(Batch([Record("rolled", b"{}", b"a", offset=0)]))
+            assert "alias rolled" not in caplog.text
+            await http.post("/rolled/_rollover")
+            for offset in (1, 2):
+                await sink.write(Batch([Record("rolled", None, b"a", offset=offset)]))
+        finally:
+            await sink.close()
+    assert caplog.text.count("only in rolled-000002, the write index of the alias rolled") == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason", "index", "raised"),
+    [
+        ("routing_missing_exception", "routing is required for [t]/[1]", "t", DestinationError),
+        ("illegal_argument_exception", "pipeline with id [missing] does not exist", "t", DestinationError),
+        ("illegal_argument_exception", "no write index is defined for alias [t].", "t", DestinationError),
+        ("invalid_index_name_exception", "Invalid index name", "t", DestinationError),
+        ("invalid_index_name_exception", "Invalid index name", "_chosen_by_a_pipeline", Bad),
+        ("mapper_parsing_exception", 'For input string: "no write index is defined"', "t", Bad),
+    ],
+)
+def test_only_a_fault_of_the_document_makes_a_dead_letter(
+    kind: str, reason: str, index: str, raised: type[Exception]
+) -> None:
+    with pytest.raises(raised):
+        _check(Record("t", b"{}"), {"_index": index, "status": 400, "error": {"type": kind, "reason": reason}}, "t")
 
 
 @limited

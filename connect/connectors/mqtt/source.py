@@ -16,7 +16,7 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
 from ottla.client import ConfigError
 
 from ...connector import Source
-from ...model import CaughtUp, Position, Record
+from ...model import Bad, CaughtUp, Position, Record
 from ...secrets import Secret
 
 log = logging.getLogger("ottla.connect")
@@ -166,7 +166,7 @@ class MqttSource(Source):
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, news)
 
-    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Position | CaughtUp]:
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
         """See Source.read. A position has the client id, its filters, and the number of the last message."""
         if not isinstance(position, dict | None):  # a released one, whose filters are not known
             position = {"number": position, "client": self.client, "filters": []}
@@ -177,13 +177,13 @@ class MqttSource(Source):
         async for item in self._messages(client, position["number"] if position else 0):
             yield item
 
-    async def sample(self, unit: Any) -> AsyncIterator[Record | Position | CaughtUp]:
+    async def sample(self, unit: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
         """See Source.sample. It reads as another client, so that the source's messages stay with the broker."""
         await self._connect("", None)
         async for item in self._messages("", 0):
             yield item
 
-    async def _messages(self, client: str, number: int) -> AsyncIterator[Record | Position | CaughtUp]:
+    async def _messages(self, client: str, number: int) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
         session = {"client": client, "filters": self._subscribed or []}
         # The prefixes of shared subscriptions are not part of a message's topic.
         filters = [name.split("/", 2)[-1] if name.startswith("$share/") else name for name in self.filters]
@@ -204,8 +204,15 @@ class MqttSource(Source):
             number += 1
             self._unconfirmed.append((number, news))
             position = {"number": number, **session}
-            if not is_checked or news.topic in filters or any(topic_matches_sub(it, news.topic) for it in filters):
-                yield Record(self.topic, bytes(news.payload), news.topic, RETAINED * news.retain, position=position)
+            try:
+                topic = news.topic
+            except UnicodeDecodeError as error:  # MQTT forbids it, but a broker that passes it on would repeat it
+                whole = Record(self.topic, bytes(news.payload), error.object, RETAINED * news.retain)
+                yield Bad(whole, "the topic of the message is not UTF-8")
+                yield Position(position)
+                continue
+            if not is_checked or topic in filters or any(topic_matches_sub(it, topic) for it in filters):
+                yield Record(self.topic, bytes(news.payload), topic, RETAINED * news.retain, position=position)
                 continue
             self.skipped_records += 1
             if self.skipped_records.bit_count() == 1:  # the first, the second, the fourth and so on
@@ -213,7 +220,7 @@ class MqttSource(Source):
                     "%s has skipped %d messages of filters that it no longer has, such as of %s.",
                     self.connector_name,
                     self.skipped_records,
-                    news.topic,
+                    topic,
                 )
             yield Position(position)
 

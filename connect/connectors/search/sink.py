@@ -4,6 +4,7 @@ import logging
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 from aiohttp import ClientSession, ClientTimeout
@@ -25,10 +26,20 @@ ID_BYTES = 512
 NEAR = 2_000
 """Records are looked up together if their offsets differ by less."""
 MOVED = "%s replaces %d documents despite a version conflict, since their versions are not offsets of their partitions."
-OF_INDEX = ("cluster_block_exception", "index_closed_exception", "index_not_found_exception", "security_exception")
+ROLLED = (
+    "%s updates and deletes documents only in %s, the write index of the alias %s. Its other indexes may keep older"
+    " documents of the same keys."
+)
+OF_INDEX = (
+    "cluster_block_exception",
+    "index_closed_exception",
+    "index_not_found_exception",
+    "routing_missing_exception",
+    "security_exception",
+)
 """The types of errors that say nothing about a document."""
-OF_TARGET = ("op_type of create", "no write index is defined")
-"""Parts of the reasons with which a data stream, or an alias, refuses every document."""
+OF_TARGET = ("op_type of create", "no write index is defined", "pipeline with id [")
+"""Parts of the reasons with which a data stream, an alias or an index without its pipeline refuses every document."""
 
 
 class SearchSink(Sink):
@@ -56,6 +67,7 @@ class SearchSink(Sink):
         """See Connector.open."""
         check_url(self.url)
         self._session: ClientSession = session(self.authorization)
+        self._write_indexes: dict[str, str] = {}  # by alias, as last seen
 
     async def close(self) -> None:
         """See Connector.close."""
@@ -88,15 +100,35 @@ class SearchSink(Sink):
                 raise DestinationError(str(error)) if answer.status in OF_SERVER or answer.status < 400 else error
             done = msgspec.json.decode(await answer.read())
         conflicts = []
-        for (record, _), item in zip(records, done["items"], strict=True) if done["errors"] else ():
+        targets = {topic: self._target(topic) for topic in {record.topic for record, _ in records}}
+        written: dict[str, str] = {}
+        for (record, _), item in zip(records, done["items"], strict=True):
             (result,) = item.values()
             if result["status"] != CONFLICT:
-                _check(record, result)
+                target = targets[record.topic]
+                _check(record, result, target)
+                if record.key is not None:
+                    written[target] = result.get("_index", target)
             elif found := VERSION.search(str(result.get("error"))):
                 conflicts.append((record, int(found[1])))
             else:
                 raise Bad(record, f"the index reports a conflict: {result.get('error')}")
+        for target, index in written.items():
+            if index not in (target, self._write_indexes.get(target)):
+                await self._check_alias(target, index)
         return conflicts
+
+    async def _check_alias(self, alias: str, index: str) -> None:
+        """Warn unless an alias is known to have one index: a request reaches only the write index."""
+        url = f"{self.url.rstrip('/')}/{quote(alias, safe='')}/_alias"
+        async with self._session.get(url, timeout=ClientTimeout(60), allow_redirects=False) as answer:
+            if answer.status != 200 or len(msgspec.json.decode(await answer.read())) > 1:
+                log.warning(ROLLED, self.connector_name, index, alias)
+        self._write_indexes[alias] = index
+
+    def _target(self, topic: str) -> str:
+        """Return the index or alias of a topic."""
+        return self.index.replace("{topic}", topic).lower()
 
     async def _newer(self, conflicts: Sequence[Versioned], read: Batch) -> list[Versioned]:
         """Return the conflicts that no later record of the same key and partition explains, with the next version.
@@ -123,7 +155,7 @@ class SearchSink(Sink):
         if not 0 < len(_identity(record).encode()) <= ID_BYTES:  # the server would refuse the whole request
             raise Bad(record, f"the key is empty or has more than {ID_BYTES} bytes, so it cannot name a document")
         about = {
-            "_index": self.index.replace("{topic}", record.topic).lower(),
+            "_index": self._target(record.topic),
             "_id": _identity(record),
             "version": version,
             "version_type": "external_gte",
@@ -167,15 +199,19 @@ def _identity(record: Record) -> str:
     return str(record.key, "utf-8", "backslashreplace")
 
 
-def _check(record: Record, result: dict[str, Any]) -> None:
+def _check(record: Record, result: dict[str, Any], target: str) -> None:
     """Raise Bad if the index refuses this document, DestinationError if all, and ConnectionError if it is busy."""
     status = result["status"]
     if status < 300 or (record.value is None and status == 404):
         return
     error = result.get("error") or {}
     reason = error.get("caused_by", {}).get("reason") or error.get("reason")
-    if error.get("type") in OF_INDEX or status in (401, 403) or any(part in (reason or "") for part in OF_TARGET):
-        raise DestinationError(f"the index refuses all documents: {error.get('type')}: {reason}")
+    kind = error.get("type")
+    # Errors of the mapping quote the document, and an ingest pipeline may take the name of the index from it.
+    is_of_target = kind == "illegal_argument_exception" and any(part in (reason or "") for part in OF_TARGET)
+    is_misnamed = kind == "invalid_index_name_exception" and result.get("_index") == target
+    if kind in OF_INDEX or status in (401, 403) or is_of_target or is_misnamed:
+        raise DestinationError(f"the index refuses all documents: {kind}: {reason}")
     if status == BUSY or status >= 500:
         raise ConnectionError(f"the index answered {status}: {reason}")
     raise Bad(record, f"the index refuses it: {reason}")
