@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Batch, Record
+from ottla.connect import Bad, Batch, Record
 from ottla.connect.connectors.singer import SingerTap, SingerTarget
+from ottla.connect.connectors.singer.writing import messages
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryLedger, check_sink, read_source
 from tests.client.time_limit import limited
@@ -189,3 +190,22 @@ async def test_any_stream_has_a_topic_and_rows_without_a_key_share_none(tmp_path
     assert await read_source(lines_tap(tmp_path, *lines)) == [("Sheet_1", None, b'{"a":1}')]
     with pytest.raises(ConfigError, match="would share the topic Sheet_1"):
         await read_source(lines_tap(tmp_path, *lines, '{"type":"RECORD","stream":"Sheet_1","record":{}}'))
+
+
+def test_a_schema_has_the_fields_of_nested_objects() -> None:
+    values = [b'{"o": {"a": 1, "b": {"c": "x"}}}', b'{"o": {"a": "y", "d": {}}}', b'{"o": null}']
+    schema = json.loads(next(messages([Record("t", value) for value in values], [])))
+    assert schema["schema"]["properties"]["o"]["properties"] == {
+        "a": {"type": ["integer", "string", "null"]},
+        "b": {"type": ["object", "null"], "properties": {"c": {"type": ["string", "null"]}}},
+        "d": {"type": ["object", "null"]},
+    }
+
+
+def test_a_deeply_nested_value_is_written_or_a_bad_record() -> None:
+    def nested(depth: int) -> list[Record]:
+        return [Record("t", b'{"a":' * depth + b"1" + b"}" * depth)]
+
+    assert len(list(messages(nested(600), []))) == 2
+    with pytest.raises(Bad, match="recursion"):
+        list(messages(nested(100_000), []))

@@ -17,6 +17,8 @@ log = logging.getLogger("ottla.connect")
 
 TYPES: dict[type, str] = {bool: "boolean", int: "integer", float: "number", Decimal: "number"}
 TYPES |= {str: "string", list: "array", dict: "object"}
+SCHEMA_DEPTH_MAX = 20
+"""Deeper objects have no ``properties``. Targets validate schemas recursively."""
 
 
 async def run_target(
@@ -52,16 +54,21 @@ def by_topic(records: Sequence[Record]) -> dict[str, list[Record]]:
 def messages(records: Sequence[Record], keys: Sequence[str], *, skips_tombstones: bool = True) -> Iterator[str]:
     """Yield a schema for each topic, and its records. Raises Bad."""
     rows: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
+    lines: defaultdict[str, list[str]] = defaultdict(list)
     for record in records:
         if record.value is not None:
-            rows[record.topic].append(_row(record, keys))
+            row = _row(record, keys)
+            rows[record.topic].append(row)
+            try:
+                lines[record.topic].append(_line({"type": "RECORD", "stream": record.topic, "record": row}))
+            except RecursionError:
+                raise Bad(record, "the value is nested too deeply") from None
         elif not skips_tombstones:
             raise Bad(record, "the record has no value, and this sink cannot delete rows")
     for topic, some in rows.items():
-        schema = {"type": "object", "properties": dict(_properties(some))}
+        schema = {"type": "object", "properties": _properties(some, SCHEMA_DEPTH_MAX)}
         yield _line({"type": "SCHEMA", "stream": topic, "schema": schema, "key_properties": keys})
-        for row in some:
-            yield _line({"type": "RECORD", "stream": topic, "record": row})
+        yield from lines[topic]
 
 
 def _line(message: dict[str, Any]) -> str:
@@ -71,18 +78,26 @@ def _line(message: dict[str, Any]) -> str:
 def _row(record: Record, keys: Sequence[str]) -> dict[str, Any]:
     try:
         row = OBJECTS.decode(record.value)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Bad(record, f"the value is no JSON object: {error}") from None
     if missing := [name for name in keys if name not in row]:
         raise Bad(record, f"the value does not have {', '.join(missing)}")
     return row
 
 
-def _properties(rows: list[dict[str, Any]]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the schema of each field, with the types that it has in these rows."""
-    types: defaultdict[str, set[str]] = defaultdict(set)
+def _properties(rows: list[dict[str, Any]], depth: int) -> dict[str, dict[str, Any]]:
+    """Return the schema of each field, with the types that it has in these rows.
+
+    A target that flattens objects drops the fields that their ``properties`` lack.
+    """
+    values: defaultdict[str, list[Any]] = defaultdict(list)
     for row in rows:
         for name, value in row.items():
-            types[name].update([] if value is None else [TYPES[type(value)]])
-    for name, found in types.items():
-        yield name, {"type": [*sorted(found), "null"]}
+            values[name].append(value)
+    schemas: dict[str, dict[str, Any]] = {}
+    for name, some in values.items():
+        types = {TYPES[type(value)] for value in some if value is not None}
+        schemas[name] = {"type": [*sorted(types), "null"]}
+        if "object" in types and depth and (objects := [value for value in some if value and isinstance(value, dict)]):
+            schemas[name]["properties"] = _properties(objects, depth - 1)
+    return schemas
