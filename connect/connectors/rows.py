@@ -33,4 +33,6 @@ def line_of(record: Record) -> bytes:
             value = msgspec.json.format(value, indent=-1)
         except msgspec.DecodeError:
             raise Bad(record, "the value has several lines, and is not JSON") from None
+        except RecursionError:
+            raise Bad(record, "the value has several lines, and is nested too deeply to be joined") from None
     return bytes(value) + b"\n"

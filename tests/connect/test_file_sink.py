@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.connect import Batch, Record, testing
+from ottla.connect import Bad, Batch, Record, testing
 from ottla.connect.connectors.files import FileSink
+from ottla.connect.connectors.rows import line_of
 from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
 
@@ -79,3 +80,8 @@ def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
         sink.write(batch(0, 2))
     opened(tmp_path, 0).write(batch(0, 2))
     assert path.read_text() == "2\n"
+
+
+def test_a_deeply_nested_value_of_several_lines_is_a_bad_record() -> None:
+    with pytest.raises(Bad, match="nested too deeply"):
+        line_of(Record("t", b"[\n" * 100_000 + b"]" * 100_000))

@@ -1,10 +1,12 @@
 """Files as programs and people save them give the same records as clean ones."""
 
+import bz2
 import csv
 import gzip
 import hashlib
 import io
 import json
+import lzma
 import os
 import random
 import shutil
@@ -445,3 +447,65 @@ async def test_json_numbers_may_have_any_size_and_keys_are_not_rounded(tmp_path:
     (tmp_path / "a.jsonl").write_text('{"id":1234567890123456.789}\n{"id":1.50,"x":1e400}\n')
     found = await read_source(source(tmp_path, key="id"))
     assert [(topic, key) for topic, key, _ in found] == [("t", b"1234567890123456.789"), ("t", b"1.5")]
+
+
+@pytest.mark.parametrize("pattern", ["*.log", "app.log*"])
+@pytest.mark.parametrize(
+    ("suffix", "pack"), [("xz", lzma.compress), ("bz2", bz2.compress), ("old", bytes), ("bak", bytes)]
+)
+async def test_copies_with_other_suffixes_are_continued(suffix, pack, pattern, tmp_path, caplog):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, pattern)
+    path.write_text("1\n")
+    assert await new() == ["1"]
+    (tmp_path / f"app.log.1.{suffix}").write_bytes(pack(b"1\n2\n"))
+    path.write_text("3\n")
+    assert sorted(await new()) == ["2", "3"]
+    assert not caplog.records
+
+
+@pytest.mark.parametrize(("name", "pack"), [("xz", lzma.compress), ("bzip2", bz2.compress)])
+async def test_damaged_compressed_files_are_refused(name, pack, tmp_path, caplog):
+    (tmp_path / "cut").write_bytes(pack(b"1\n")[:-8])
+    (tmp_path / "damaged").write_bytes(pack(b"1\n")[:12] + b"\xff" * 100)
+    assert await read_source(source(tmp_path)) == []
+    assert caplog.text.count(f"its {name} data is incomplete or damaged") == 2
+
+
+async def test_the_hole_of_a_truncated_log_is_skipped(tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, "*.log")
+    with path.open("wb", buffering=0) as writer:  # without O_APPEND
+        for line in ("first", "x" * text_module.CHUNK_BYTES, "third"):
+            writer.write(f"{line}\n".encode())
+            assert await new() == [line]
+            rotate(path, "copy")
+
+
+@pytest.mark.parametrize("move", [shutil.copyfile, os.rename])
+async def test_a_rotation_into_another_directory_is_reported(move, tmp_path, caplog):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, "*.log")
+    path.write_text("1\n")
+    assert await new() == ["1"]
+    append(path, b"2\n")
+    (tmp_path / "old").mkdir()
+    move(path, tmp_path / "old" / "app.log.1")
+    path.write_text("3\n")
+    assert await new() == ["3"]
+    assert caplog.text.count("If that had lines after byte 2, they are not read") == 1
+
+
+@pytest.mark.parametrize(("suffix", "pack"), [("", bytes), (".gz", gzip.compress)])
+async def test_generations_that_keep_the_extension_are_read(suffix, pack, tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, "app.log")
+
+    def rotated(*generations):
+        for number, data in enumerate(generations, 1):
+            (tmp_path / f"app.{number}.log{suffix}").write_bytes(pack(data))
+            age(tmp_path / f"app.{number}.log{suffix}", number * 10)
+
+    path.write_text("1\n")
+    assert await new() == ["1"]
+    (tmp_path / "app-7.log").write_text("another log\n")
+    rotated(b"3\n", b"1\n2\n", b"before the first run\n")
+    path.write_text("4\n")
+    assert sorted(await new()) == ["2", "3", "4"]
+    assert await new() == []

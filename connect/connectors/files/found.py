@@ -1,15 +1,17 @@
 """Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced."""
 
+import bz2
 import gzip
 import hashlib
 import logging
+import lzma
 import os
 import re
 import shutil
 import tempfile
 import threading
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from glob import glob
 from pathlib import Path
@@ -22,11 +24,17 @@ VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
 """A position keeps so many positions of earlier contents of its inode, from which their copies go on."""
-GZIP = b"\x1f\x8b"
-OTHER_ARCHIVES = (b"PK\x03\x04", b"BZh9", b"\xfd7zX", b"\x28\xb5\x2f\xfd", b"\xd0\xcf\x11\xe0")
-"""The magic numbers of ZIP and new workbooks, bzip2, xz, zstd and old workbooks."""
+COMPRESSIONS: dict[str, tuple[re.Pattern[bytes], Callable[[BinaryIO], Any]]] = {
+    "gzip": (re.compile(rb"\x1f\x8b"), gzip.open),
+    "bzip2": (re.compile(rb"BZh[1-9](?:1AY&SY|\x17rE8P\x90)"), bz2.open),
+    "xz": (re.compile(rb"\xfd7zXZ\x00"), lzma.open),
+}
+"""The formats that are decompressed, with their magic numbers."""
+COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
+OTHER_ARCHIVES = (b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xd0\xcf\x11\xe0")
+"""The magic numbers of ZIP and new workbooks, zstd and old workbooks."""
 NUMBER = r"[._-]\d[\d._T:-]*"
-ROTATED = re.compile(rf"(.+?)(?:{NUMBER}|\.old)?(?:\.gz)?", re.DOTALL)
+ROTATED = re.compile(rf"(.+?)(?:{NUMBER})?(?:\.old)?(?:{COMPRESSED.pattern})?", re.DOTALL)
 NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
 
 log = logging.getLogger("ottla.connect")
@@ -91,19 +99,22 @@ def identity_of(stat: os.stat_result) -> str:
 
 @contextmanager
 def content_of(file: BinaryIO) -> Iterator[BinaryIO]:
-    """Yield a file, or a temporary one with its content if it is in gzip format. Raises Unreadable."""
-    magic = os.pread(file.fileno(), 4, 0)
+    """Yield a file, or a temporary one with its content if it is compressed. Raises Unreadable."""
+    magic = os.pread(file.fileno(), 10, 0)
     if magic.startswith(OTHER_ARCHIVES):
-        raise Unreadable("it is a workbook, or compressed with another format than gzip. Save it as text")
-    if not magic.startswith(GZIP):
+        raise Unreadable("it is a workbook, or compressed with another format than gzip, bzip2 or xz. Save it as text")
+    name = next((name for name, (start, _) in COMPRESSIONS.items() if start.match(magic)), None)
+    if name is None:
         yield file
         return
     with tempfile.TemporaryFile() as plain:
         try:
-            with gzip.GzipFile(fileobj=file) as packed:
+            with COMPRESSIONS[name][1](file) as packed:
                 shutil.copyfileobj(packed, plain)
-        except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-            raise Unreadable(f"its gzip data is incomplete or damaged: {error}") from error
+        except (EOFError, zlib.error, lzma.LZMAError, OSError) as error:
+            if getattr(error, "errno", None):  # a fault of the disk, not of the data
+                raise
+            raise Unreadable(f"its {name} data is incomplete or damaged: {error}") from error
         plain.flush()
         yield plain
 
@@ -117,11 +128,13 @@ def unrotated(path: str) -> str:
 
 def _origins(path: str) -> set[str]:
     """Return the names of which this one may be a rotation. They include ``app.log`` for ``app-1.log``."""
-    directory, name = os.path.split(path.removesuffix(".gz"))
+    directory, name = os.path.split(COMPRESSED.sub("", path))
     names = {name, *(name[: each.start()] for each in re.finditer(rf"(?=(?:{NUMBER}|\.old)$)", name))}
     if NUMBERED.fullmatch(name):
         stem, suffix = os.path.splitext(name)
-        names |= {stem[: each.start()] + suffix for each in re.finditer(rf"(?={NUMBER}$)", stem)}
+        stems = {stem[: each.start()] for each in re.finditer(rf"(?={NUMBER}$)", stem)}
+        names |= {each + suffix for each in stems}
+        names |= {each for each in stems if "." in each}  # logrotate's addextension: app.log.1.bak
     return {os.path.join(directory, each) for each in names if each} - {path}
 
 
@@ -160,6 +173,8 @@ class Finder:
         self._old: list[Stored] = []  # those of version 0.1, which do not name their file
         self._reading: set[str] = set()  # the units whose last position the task may not have yet
         self._compared: dict[str, tuple[int, int]] = {}  # unrelated files, with their size and time
+        self._generations: dict[str, str] = {}  # the original names of rotations such as app.1.log
+        self._checked: dict[str, int] = {}  # by name, the time of the position that ``lost`` has checked
         self._lock = threading.Lock()
 
     def restore(self, positions: Iterable[Any]) -> None:
@@ -197,10 +212,22 @@ class Finder:
         by_name: dict[str, list[Stored]] = {}
         for position in self._known():
             by_name.setdefault(position["path"], []).append(position)
+        series: dict[str, str] = {}  # by the form of a name such as app.1.log, the log whose content one has had
+        generations = {}
         for directory in {os.path.dirname(name) for name in by_name}:
             for path, stat in sorted(_listed(directory).items(), key=lambda item: item[1].st_mtime_ns):
-                if path not in self._matched and self._is_rotation(path, stat, by_name):
+                if path in self._matched:
+                    continue
+                form = os.path.join(directory, re.sub(r"\d+", "0", COMPRESSED.sub("", os.path.basename(path))))
+                origins = _origins(path) & by_name.keys()
+                if self._is_rotation(path, stat, by_name):
+                    if len(origins) == 1 and unrotated(path) not in origins:
+                        series[form] = generations[path] = origins.pop()
                     yield identity_of(stat), path
+                elif series.get(form) in origins:  # a later one, written and rotated while the source was stopped
+                    generations[path] = series[form]
+                    yield identity_of(stat), path
+        self._generations = generations
 
     def _is_rotation(self, path: str, stat: os.stat_result, by_name: dict[str, list[Stored]]) -> bool:
         unit, version = identity_of(stat), (stat.st_size, stat.st_mtime_ns)
@@ -225,7 +252,7 @@ class Finder:
 
     def origin(self, path: str) -> str:
         """Return the name under which a new file was written."""
-        return path if path in self._matched else unrotated(path)
+        return path if path in self._matched else self._generations.get(path) or unrotated(path)
 
     def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> Stored | None:
         """Return the position of the file that this one replaces or is a copy of. Raises Pending and Duplicate."""
@@ -234,7 +261,7 @@ class Finder:
         others = {self._paths.get(each["file"]) for each in known if each["path"] in origins} if origins else set()
         if origins:
             for other in sorted((origins & self._matched) | {each for each in others if each and each != path}):
-                if (other in origins or not other.endswith(".gz")) and _has(other, whole):
+                if (other in origins or not COMPRESSED.search(other)) and _has(other, whole):
                     raise Duplicate(other)
         known = self._known()  # the original may have been truncated meanwhile
         candidates = [each for each in known if each["path"] in origins]
@@ -262,6 +289,22 @@ class Finder:
         else:
             others = [position["path"]] if self._paths.get(position["file"]) == position["path"] else []
         return any(_has(other, Mark.of(position)) for other in others)
+
+    def lost(self, path: str) -> Stored | None:
+        """Return the last position of a log that had this name, if no file continues it. Each is checked once."""
+        same = [each for each in self._known() if each["path"] == path and each["byte"]]
+        last = max(same, key=lambda each: each["time"], default=None)
+        if last is None or self._checked.get(path) == last["time"]:
+            return None
+        self._checked[path] = last["time"]
+        is_log = path.endswith(".log") or (last["byte"] > last["size"] and "elements" not in last)
+        if not is_log or self._paths.get(last["file"], path) != path:
+            return None
+        files = _listed(os.path.dirname(path))
+        if any(identity_of(stat) == last["file"] for name, stat in files.items() if name != path):
+            return None
+        copies = sorted((name for name in files if path in _origins(name)), key=lambda name: -files[name].st_mtime_ns)
+        return None if any(_has(name, Mark.of(last)) for name in copies) else last
 
     def is_rewritten(self, path: str, file: BinaryIO) -> bool:
         """Return whether a file may become a longer copy of the one that had its name."""

@@ -199,6 +199,13 @@ class FileSource(Source):
         if found is None:
             if self._age_s(stat) < text.SETTLED_S and self._finder.is_rewritten(path, file):
                 return None
+            if lost := self._finder.lost(path):
+                log.warning(
+                    "%s was truncated or replaced, and its directory has no readable copy of the former content. "
+                    "If that had lines after byte %d, they are not read.",
+                    path,
+                    lost["byte"],
+                )
             found = Mark.at(file, 0)._asdict()
         former = []
         if own is not None and "file" in own:

@@ -12,6 +12,8 @@ from ottla.client.text_files import MARKS
 
 CHUNK_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
+HOLE_BYTES_MIN = 4
+"""Fewer NULs may be the beginning of a character in UTF-16 or UTF-32."""
 SETTLED_S, GROWING_FACTOR = 5.0, 60
 """The default of ``last_line_s``, and its factor for a file that has grown since it was first read."""
 UNDECODED = re.compile("[\ud800-\udfff]")
@@ -91,6 +93,8 @@ def chunks(
     """
     newline, width = encoding.newline, len(encoding.newline)
     begin = max(begin, encoding.start)
+    if not begin and width == 1:
+        begin = _after_hole(file)
     rest = b""
     while True:
         data = os.pread(file.fileno(), CHUNK_BYTES, begin + len(rest))
@@ -105,6 +109,18 @@ def chunks(
             raise TooLong(f"the line at byte {begin} is longer than {LINE_BYTES_MAX >> 20} MB")
     if rest and is_complete():
         yield begin, rest
+
+
+def _after_hole(file: BinaryIO) -> int:
+    """Return the byte after the NULs with which a truncated file begins if its writer has no O_APPEND, or 0."""
+    if os.pread(file.fileno(), HOLE_BYTES_MIN, 0) != bytes(HOLE_BYTES_MIN):
+        return 0
+    end = 0
+    while data := os.pread(file.fileno(), CHUNK_BYTES, end):
+        if rest := data.lstrip(b"\0"):
+            return end + len(data) - len(rest)
+        end += len(data)
+    return end
 
 
 def _last_end(data: bytes, newline: bytes, width: int) -> int:
