@@ -333,3 +333,44 @@ async def test_an_ignored_part_of_url_is_logged(settings: dict[str, Any], caplog
     for folder in ("a#b", "a?b", "a%23b"):
         sink = await opened(settings | {"url": f"s3://archive/{folder}"})
     assert (caplog.text.count("so the folder is 'a'"), sink._store.prefix) == (2, "a#b")
+
+
+def routed(begin: int, end: int) -> Batch:
+    """Return records of the topic t, of which a transform has routed every second one."""
+    made = Batch(Record(("t", "t/x")[n % 2], b"%d" % n, partition=0, offset=n) for n in range(begin, end))
+    made.read = Batch(Record("t", b"", partition=0, offset=n) for n in range(begin, end))
+    return made
+
+
+@pytest.mark.parametrize("name", ["{topic}/{partition}/{offset}.jsonl", "{offset}-{date}-{topic}-{partition}"])
+async def test_routed_records_are_written_once_after_two_crashes(
+    store: Any, settings: dict[str, Any], name: str
+) -> None:
+    named = settings | {"name": name}
+    await (await opened(named)).write(routed(0, 10))
+    assert await (await opened(named)).write(routed(0, 4)) == {("t", 0): 4}, "one name says nothing of the others"
+    await (await opened(named)).write(routed(4, 14))
+    assert sorted(int(line) for data in (await objects(store)).values() for line in data.split()) == list(range(14))
+
+
+@pytest.mark.parametrize("status", [403, 400])
+async def test_a_refused_listing_is_logged_and_a_failed_one_holds_the_sink(
+    settings: dict[str, Any], status: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def take(request: web.BaseRequest) -> web.Response:
+        await request.read()
+        return web.Response(status=200 if request.method == "PUT" else status, headers={"ETag": '"1"'})
+
+    runner = web.ServerRunner(web.Server(take))
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    try:
+        sink = await opened(settings | {"endpoint": f"http://127.0.0.1:{runner.addresses[0][1]}"})
+        if status == 403:
+            await sink.write(routed(4, 5))
+            assert "may be written twice" in caplog.text
+        else:
+            with pytest.raises(DestinationError, match="cannot be looked up"):
+                await sink.write(routed(4, 5))
+    finally:
+        await runner.cleanup()

@@ -3,6 +3,7 @@
 import base64
 import gzip
 import logging
+import re
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -12,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 import obstore
-from obstore.exceptions import AlreadyExistsError, BaseError
+from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
 
 from ottla.client import ConfigError
 
@@ -90,13 +91,42 @@ class ObjectSink(Sink):
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
             place, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"
+            if batch.read is not None and place not in self._ends and offsets[0]:
+                self._ends[place] = await self._end_before(place, origin, offsets[0], times_ms[0])
             while (begin := bisect_left(offsets, self._ends.get(place, 0))) < len(offsets):
                 end = self._end_of_day(offsets, times_ms, begin)
                 name = self._name(topic, partition, offsets[begin], times_ms[begin])
                 data = b"\n".join(lines[begin:end]) + b"\n"
                 self._ends[place] = await self._put(name, data, origin, offsets[end - 1] + 1)
             written[place] = self._ends[place]
-        return written
+        # Transforms may spread a partition over several names, and the end of one says nothing about the others.
+        return written if batch.read is None else batch.ends
+
+    async def _end_before(self, place: TopicPartition, origin: str, offset: int, time_ms: int) -> int:
+        """Return the end of the last object that begins before ``offset``, or 0.
+
+        Behind transforms, the committed offset can be within an object that was written before a crash.
+        """
+        name = self._name(*place, offset, time_ms)
+        lowest, highest = (self._name(*place, each, time_ms) for each in (0, 10**19 - 1))
+        same = [low if low == high else None for low, high in zip(lowest, highest, strict=True)]
+        pattern = re.compile("".join(re.escape(each) if each else "[0-9]" for each in same))
+        folder, last = lowest[: same.index(None)].rpartition("/")[0], ""
+        try:
+            async for found in obstore.list(self._store, folder or None):
+                paths = (each["path"] for each in found)
+                last = max([last, *(path for path in paths if path < name and pattern.fullmatch(path))])
+            end = await self._end_of(last, origin) if last else 0
+        except (BaseError, FileNotFoundError, ValueError) as error:
+            # The library has no type for a refused listing.
+            if not isinstance(error, PermissionDeniedError) and "403 Forbidden" not in str(error):
+                raise DestinationError(f"the object before {name} cannot be looked up: {_message(error)}") from error
+            text = "%s may not list or read the objects before %s, so after crashes records may be written twice."
+            log.warning(text, self.connector_name, name)
+            return 0
+        if end > offset:
+            log.info("%s: %s already has the offsets %d to %d.", self.connector_name, last, offset, end - 1)
+        return end
 
     def _lines(self, batch: Batch, columns: Columns) -> list[bytes]:
         """Return the lines of one partition. Raises Bad for a record that has no line, or whose object has no name."""
