@@ -100,12 +100,12 @@ async def test_a_record_follows_a_redirect_only_with_its_body_and_within_the_ori
 
 async def test_a_key_is_one_path_segment(server: Server) -> None:
     async with opened(HttpSink, url=f"{server.origin}/users/{{key}}") as sink:
-        for key in (None, b"", b".", b".."):
+        for key in (None, b"", b".", b"..", b"../a", b"a/./b", b"a/..", b"//"):
             with pytest.raises(Bad):
                 await sink.write(one(key, None))
-        for key in (b"../a?b#c", b"%2e%2e", b"\xff"):
+        for key in (b"..a/b?c#d", b"%2e%2e", b"\xff"):
             await sink.write(one(key, None))
-    assert [path for _, path, _ in server.requests] == ["/users/..%2Fa%3Fb%23c", "/users/%252e%252e", "/users/%FF"]
+    assert [path for _, path, _ in server.requests] == ["/users/..a%2Fb%3Fc%23d", "/users/%252e%252e", "/users/%FF"]
 
 
 async def test_retry_after_outlasts_a_restart_which_repeats_nothing(server: Server) -> None:
@@ -450,3 +450,25 @@ async def test_a_webhook_may_have_a_lone_surrogate_outside_its_key() -> None:
     async with webhook(key="id") as (post, ledger):
         assert [await post(body) for body in bodies] == [204, 400, 400]
     assert [record.value for record in ledger.records] == [bodies[0]]
+
+
+async def test_a_placeholder_without_effect_is_named(server: Server, caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(ConfigError, match="after #"):
+        await configured(HttpSink, {"url": f"{server.origin}/users#{{key}}"}).open()
+    async with opened(HttpSink, url=f"{server.origin}/{{topic}}/{{Key}}/{{key}}"):
+        assert [each.getMessage().split()[3] for each in caplog.records] == ["{Key},"]
+
+
+@pytest.mark.parametrize(
+    ("title", "kind"),
+    [
+        ("The plain HTTP request was sent to HTTPS port", DestinationError),
+        ("Request Header Or Cookie Too Large", DestinationError),
+        ("Bad Request", Bad),
+    ],
+)
+async def test_a_400_of_nginx_for_a_setting_holds_the_sink(server: Server, title: str, kind: type[Exception]) -> None:
+    server.responses["/in"] = 400, {}, f"<html>\r\n<head><title>400 {title}</title></head>\r\n<body>".encode()
+    async with opened(HttpSink, url=f"{server.origin}/in") as sink:
+        with pytest.raises(kind, match=rf"\A.*{title}.*\Z"):
+            await sink.write(one())

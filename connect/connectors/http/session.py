@@ -175,7 +175,7 @@ def _time_s(text: str) -> float | None:
 
 async def failed(answer: ClientResponse) -> Exception:
     """Return the error for an answer. It names no query, which may have a secret."""
-    text = (await answer.text(errors="replace"))[:TEXT_MAX].strip()
+    text = " ".join((await answer.text(errors="replace"))[:TEXT_MAX].split())
     if answer.status in REDIRECTS and (target := resolved(answer.url, answer.headers.get("Location", ""))):
         text = f"the redirect to {target.origin()}{target.path} is not followed"
     kind = ConnectionError if answer.status in BUSY else RuntimeError

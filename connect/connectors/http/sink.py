@@ -1,6 +1,8 @@
 """The sink for HTTP: a request for each record."""
 
 import asyncio
+import logging
+import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable
@@ -27,8 +29,12 @@ from .session import (
     retry_after_s,
 )
 
+log = logging.getLogger("ottla.connect")
+
 MISCONFIGURED = frozenset({401, 402, 403, 405, 407, 415, 421, 426, 501, 505, 511})
 """Statuses that concern the settings or the account, not the record."""
+MISCONFIGURED_PAGE = re.compile(r"<title>400 (The plain HTTP request was sent to HTTPS|Request Header Or Cookie Too)")
+"""nginx answers 400 to these wrong settings."""
 AMBIGUOUS = frozenset({404, 406, 423, 428, 431, 451})
 """Statuses that may concern one record or all. The record is a dead letter only if later ones are accepted."""
 TEMPORARY = frozenset({403, 409, 413, 423})
@@ -63,6 +69,10 @@ class HttpSink(Sink):
     async def open(self) -> None:
         """See Connector.open."""
         check_url(self.url)
+        if "{key}" in urlsplit(self.url).fragment:
+            raise ConfigError("url has {key} after #, which is not sent.", hint="Write %23 for a # in the path.")
+        for part in re.findall(r"\{(?!key\}|topic\})\w+\}", self.url):
+            log.warning("%s: url has %s, but only {topic} and {key} are replaced.", self.connector_name, part)
         self._headers = {"content-type": self.content_type} | request_headers(self.authorization, self.headers)
         if "idempotency-key" in self._headers:
             raise ConfigError("the header Idempotency-Key is set already.")
@@ -105,8 +115,9 @@ class HttpSink(Sink):
                 if not text:
                     raise Bad(record, f"url has {part}, and the record has no {name}")
                 url = url.replace(part, text)
-                if text in (".", "..") and part in urlsplit(self.url).path:
-                    raise Bad(record, f"the {name} {text!r} would address another resource")
+                segments = set(text.split("%2F"))  # nginx decodes %2F before it resolves dot segments
+                if (segments & {".", ".."} or segments == {""}) and part in urlsplit(self.url).path:
+                    raise Bad(record, f"the {name} {text!r:.200} would address another resource")
         return "DELETE" if record.value is None and "{key}" in self.url else self.method, url
 
     async def _send(self, record: Record) -> None:
@@ -134,6 +145,8 @@ class HttpSink(Sink):
         error, status = await failed(answer), answer.status
         if status == 405 and answer.method == "DELETE":  # the other records can be sent
             return Bad(record, str(error))
+        if status == 400 and MISCONFIGURED_PAGE.search(str(error)):
+            return DestinationError(str(error))
         if status < 400 or status in MISCONFIGURED or (status in GONE and "{key}" not in self.url):
             return DestinationError(str(error))
         return Bad(record, str(error)) if status < 500 and status not in BUSY | AMBIGUOUS else error
