@@ -180,3 +180,32 @@ async def test_a_resource_may_have_dynamic_hints_data_frames_and_any_number(dire
         (b"3", 0.5),
         (b"4", None),
     ]
+
+
+UNREPRESENTABLE = """
+import dataclasses, dlt
+
+@dataclasses.dataclass
+class Point:
+    x: float | None
+
+@dlt.resource
+def rows():
+    yield {"x": Point(float("nan"))}
+    yield {"x": {7}}
+    yield {(1, 2): 3}
+    loop = {}
+    loop["x"] = loop
+    yield loop
+    yield {"x": "\\ud800"}
+    yield {"x": Point(None)}
+"""
+
+
+@pytest.mark.slow
+async def test_an_item_that_json_cannot_represent_is_a_dead_letter(directory: Path) -> None:
+    (directory / "odd.py").write_text(UNREPRESENTABLE)
+    *dead, last = await read_source(configured(DltSource, {"resource": "odd:rows"}))
+    assert [topic for topic, _, _ in dead] == ["dead"] * 5
+    assert b"{7}` is not JSON serializable" in (dead[1][2] or b"")
+    assert last == ("rows", None, b'{"x":{"x":null}}')

@@ -38,7 +38,7 @@ def main() -> None:
                     columns = resource.compute_table_schema(item).get("columns", {})
                     keys = [column for column, about in columns.items() if about.get("primary_key")]
                     _say({"type": "SCHEMA", "stream": name, "schema": {}, "key_properties": keys})
-                _say({"type": "RECORD", "stream": name, "record": item})
+                _say_record(name, item)
     _say({"type": "STATE", "value": {"dlt": json.typed_dumps(context.state)}})
 
 
@@ -55,7 +55,23 @@ def _rows(item: Any) -> Iterable[Any]:
 def _is_finite(value: Any) -> bool:
     if isinstance(value, dict | list | tuple):
         return all(map(_is_finite, value.values() if isinstance(value, dict) else value))
-    return not isinstance(value, float) or math.isfinite(value)
+    if isinstance(value, float):
+        return math.isfinite(value)
+    if value is None or isinstance(value, str | int):
+        return True
+    try:
+        return _is_finite(custom_encode(value))  # such as a dataclass or a model of Pydantic
+    except TypeError:
+        return True
+
+
+def _say_record(stream: str, item: Any) -> None:
+    """Write an item, or else a message that becomes a dead letter."""
+    message = {"type": "RECORD", "stream": stream}
+    try:
+        _say({**message, "record": item})
+    except (TypeError, ValueError, RecursionError) as error:
+        _say({**message, "item": ascii(item), "ottla.error": f"the item cannot be written as JSON: {error!a}"[:500]})
 
 
 def _say(message: dict[str, Any]) -> None:

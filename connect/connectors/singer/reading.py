@@ -68,7 +68,8 @@ async def _items(
         elif kind == "BATCH":
             raise ConfigError("the tap writes BATCH messages.", hint="Remove batch_config from its settings.")
         elif kind == "RECORD" or why:
-            yield Bad(Record(named, line.rstrip()), why or "the message lacks its stream or its record")
+            why = why or str(message.get("ottla.error", "the message lacks its stream or its record"))  # see dlt.tap
+            yield Bad(Record(named, line.rstrip()), why)
         elif kind in ("", "STATE") and line.strip():
             log.warning("%s wrote something else than a message: %r", name, line[:200])
         elif kind and kind not in unknown:
