@@ -202,3 +202,30 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
         await client.execute_command("XADD", "gaps", "9-0", "v", "c", "other", "a", "other", "b")
         assert sorted(await read()) == [b"c", b"the entry has the field v several times"]
         assert "missed" not in caplog.text
+
+
+@limited
+async def test_a_stream_that_is_created_again_with_the_same_ids_is_read_from_its_start(
+    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSource, source
+
+    monkeypatch.setattr(source, "WAIT_MS", None)
+    ledger = testing.MemoryLedger()
+    async with Redis.from_url(url) as client:
+
+        async def read(*values: str) -> list[bytes | None]:
+            for value in values:
+                await client.execute_command("XADD", "again", f"{value[1]}-0", "v", value, "x", "1", "x", "2")
+            before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "again", "value": "v"})
+            return [value for _, _, value in await read_source(made, ledger)][before:]
+
+        assert await read("a1") == [b"a1"]
+        assert await read("a2") == [b"a2"]
+        assert "created again" not in caplog.text
+        await client.delete("again")
+        assert await read("b1", "b2", "b3") == [b"b1", b"b2", b"b3"]
+        assert "from its start: it was created again" in caplog.text
+        assert await read() == []

@@ -1,6 +1,7 @@
 """The source for streams of Redis."""
 
 import logging
+import zlib
 from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any
@@ -36,6 +37,7 @@ class RedisSource(Source):
         """See Connector.open."""
         self._redis = connected(self.url)
         self._redis.set_response_callback("XREAD", _entries)
+        self._redis.set_response_callback("XRANGE", lambda response, **_options: response)
         await self._redis.ping()
 
     async def close(self) -> None:
@@ -48,16 +50,23 @@ class RedisSource(Source):
         return self.streams
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
-        """See Source.read. A position has the last id, and how many entries the stream had got up to it, if known."""
+        """See Source.read. A position has the last id, and how many entries the stream had got up to it, if known.
+
+        It also has the last entry's checksum. Entries never change, so another one means another stream.
+        """
         last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
+        checksums = position.get("checksums", {}) if isinstance(position, dict) else {}  # by id, which users may edit
         while True:
             async with self._redis.pipeline(transaction=True) as pipeline:
                 pipeline.xinfo_stream(unit)
                 pipeline.xread({unit: last or "0-0"}, ENTRIES_AT_ONCE)
-                info, entries = await pipeline.execute(raise_on_error=False)
+                pipeline.xrange(unit, last or "0-0", last or "0-0")
+                info, entries, at_last = await pipeline.execute(raise_on_error=False)
             if isinstance(entries, Exception):
                 raise entries
-            if last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last):
+            is_behind = last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last)
+            is_found = last in checksums and isinstance(at_last, list) and at_last
+            if is_behind or (is_found and _checksum(at_last[0][1]) != checksums[last]):
                 log.warning("%s reads %s from its start: it was created again.", self.connector_name, unit)
                 last = count = None
                 continue
@@ -69,7 +78,9 @@ class RedisSource(Source):
             count = self._counted(unit, info if isinstance(info, dict) else {}, last, count, entries)
             last = entries[-1][0].decode()
             made = [self._record(unit, fields) for _, fields in entries]
-            (made[-1].record if isinstance(made[-1], Bad) else made[-1]).position = {"id": last, "count": count}
+            checksums = {last: _checksum(entries[-1][1])}
+            record = made[-1].record if isinstance(made[-1], Bad) else made[-1]
+            record.position = {"id": last, "count": count, "checksums": checksums}
             yield made
             if len(entries) < ENTRIES_AT_ONCE:
                 yield CaughtUp(RESPONSE_S)
@@ -120,6 +131,11 @@ def _entries(response: Any, **_options: Any) -> list[Any]:
     """Return the entries in a response to XREAD of one stream. The library's own parser drops repeated fields."""
     streams = dict(response or ())  # a map in RESP3, and pairs in RESP2
     return next(iter(streams.values()), [])
+
+
+def _checksum(flat: list[bytes]) -> int:
+    """Return the checksum of an entry's names and values."""
+    return zlib.crc32(b"\0".join(flat))
 
 
 def _id(text: bytes | str) -> tuple[int, ...]:
