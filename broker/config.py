@@ -16,20 +16,8 @@ import msgspec
 from ottla.protocol.errors import ConfigError
 from ottla.protocol.units import plain_setting
 
-from .listener_addresses import (
-    HOST_MAX as HOST_MAX,
-    OFF as OFF,
-    WILDCARDS as WILDCARDS,
-    is_loopback as is_loopback,
-    parse_address as parse_address,
-)
-from .settings import Settings as Settings, option_of as option_of, setting_name as setting_name
-from .settings_check import (
-    LOG_LEVELS as LOG_LEVELS,
-    MIGRATION_POLICIES as MIGRATION_POLICIES,
-    check,
-    is_machine_name as is_machine_name,
-)
+from .settings import Settings, setting_name
+from .settings_check import check
 from .settings_file import read_settings_file
 
 ENVIRONMENT_PREFIX = "OTTLA_"

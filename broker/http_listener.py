@@ -7,9 +7,9 @@ from collections.abc import Callable
 from aiohttp import web
 
 from .concurrency.budgets import Budgets
-from .config import Settings
-from .http.guard import Guard, GuardedPortLimits
+from .http.guard import ConnectionLimiter, HttpPortLimits
 from .observability.tls_failures import port_of
+from .settings import Settings
 
 HEADER_BYTES_MAX = 32 << 10
 """Limit for one header. A token with the 200 groups that Entra puts into one has more than aiohttp's 8 KB."""
@@ -18,7 +18,7 @@ UNREAD_BODY_BYTES = 8 << 10
 
 
 class HttpListener:
-    """One port. ``guard`` is None until it is open. ``on_kafka`` and ``over_quota_s`` are those of Guard."""
+    """One port. ``guard`` is None until it is open. ``on_kafka`` and ``over_quota_s`` are those of ConnectionLimiter."""
 
     def __init__(
         self,
@@ -27,11 +27,11 @@ class HttpListener:
         on_kafka: Callable[[str], None] = lambda host: None,
         over_quota_s: Callable[[str], float] = lambda host: 0.0,
     ) -> None:
-        self.guard: Guard | None = None
+        self.guard: ConnectionLimiter | None = None
         self._settings = settings
         self._on_kafka = on_kafka
         self._over_quota_s = over_quota_s
-        self._port = port_of(settings, self._protocol, GuardedPortLimits(budgets, lambda: self.guard))
+        self._port = port_of(settings, self._protocol, HttpPortLimits(budgets, lambda: self.guard))
         self._files = budgets.files
         self._runner: web.AppRunner | None = None
 
@@ -49,7 +49,7 @@ class HttpListener:
         )
         await self._runner.setup()
         assert self._runner.server is not None
-        self.guard = Guard(
+        self.guard = ConnectionLimiter(
             self._runner.server,
             connections_max=self._settings.connections_max,
             handshake_s=self._settings.handshake_timeout_ms / 1000,

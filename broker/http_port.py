@@ -13,22 +13,21 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.protocol.errors import OttlaError
-from ottla.protocol.records import PlainClient
+from ottla.protocol.nodes import PlainClient
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.membership.committed_tail import TAIL_PATH
-from ottla.raft.membership.forming_desk import FormingDesk
-from ottla.raft.membership.joining import JOIN_PATH, JoinDesk
-from ottla.raft.membership.survey import RECOVERY_PATH, RecoveryDesk
+from ottla.raft.membership.forming_desk import BootstrapHandler
+from ottla.raft.membership.joining import JOIN_PATH, JoinHandler
+from ottla.raft.membership.survey import RECOVERY_PATH, RecoveryHandler
 
 from .concurrency.budgets import Budgets
-from .config import Settings
 from .control.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
 from .http.console_pages import ConsolePages
 from .http.event_format import retry_reconnects
 from .http.guard import note_speech
-from .http.logins.client_streams import ClientStreams
-from .http.logins.entrance import Entrance, current_caller
+from .http.logins.client_streams import SdkAcceptor
+from .http.logins.entrance import AuthMiddleware, current_caller
 from .http.logins.routes import (
     CA_PATH,
     LOGIN_PATH,
@@ -46,15 +45,16 @@ from .http.session import show_session
 from .http.streams import STREAM_PATH
 from .http.worker_certificates import WorkerCertificates
 from .http_listener import HttpListener
-from .lifecycle.assembly import Parts
-from .lifecycle.self_report import SelfReport
+from .lifecycle.assembly import Components
+from .lifecycle.self_report import NodeReporter
 from .observability.connected_clients import OpenConnection
 from .observability.metrics import CONTENT_TYPE, Metrics
 from .security.http_logins import HttpLogins
+from .settings import Settings
 from .tls.certificates import Certificates
 
 if TYPE_CHECKING:
-    from .http.sdk_doors import Handlers
+    from .http.sdk_doors import UserHandlers
 
 CLOSE_WAIT_S = 1.0
 KAFKA_NOTE_INTERVAL_S = 60.0
@@ -69,8 +69,8 @@ class NodeView(Protocol):
     """
 
     state: str
-    parts: Parts | None
-    report: SelfReport | None
+    parts: Components | None
+    report: NodeReporter | None
     version: str
     certificates: Certificates | None
 
@@ -83,7 +83,7 @@ class NodeView(Protocol):
         """Whether the node serves clients."""
 
 
-def _by_the_table(handlers: "Handlers") -> Handler:
+def _by_the_table(handlers: "UserHandlers") -> Handler:
     """Return the handler of all requests that the table of the REST API describes."""
     from .http.rest.requests import answer
 
@@ -101,7 +101,7 @@ async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.Stream
     return await handler(request)
 
 
-class HttpDoor:
+class HttpServer:
     """The HTTP listener.
 
     It opens early, so that nodes can form a cluster; clients get NOT_READY until the node is ready.
@@ -113,9 +113,9 @@ class HttpDoor:
         settings: Settings,
         metrics: Metrics,
         budgets: Budgets,
-        desk: FormingDesk,
-        joining: JoinDesk,
-        recovery: RecoveryDesk,
+        desk: BootstrapHandler,
+        joining: JoinHandler,
+        recovery: RecoveryHandler,
         logins: HttpLogins,
     ) -> None:
         self._node = node
@@ -126,8 +126,8 @@ class HttpDoor:
         self._registry: HttpListener | None = None
         self._quiet_until_s = 0.0
         self._logins = logins
-        self._entrance = Entrance(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
-        self._streams = ClientStreams(settings, metrics, budgets.memory, logins)
+        self._entrance = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
+        self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
         self._app = self._make_app(desk, joining, recovery)
 
     def _listeners(self) -> list[HttpListener]:
@@ -154,7 +154,7 @@ class HttpDoor:
                 pattern = path.replace("{rest}", "{rest:(?:/.*)?}")
                 app.router.add_route(method, pattern, self._through_sdk(lambda to: to.schemas.answer))
 
-    def _make_app(self, desk: FormingDesk, joining: JoinDesk, recovery: RecoveryDesk) -> web.Application:
+    def _make_app(self, desk: BootstrapHandler, joining: JoinHandler, recovery: RecoveryHandler) -> web.Application:
         app = self._empty_app(self._listener)
         desk.add_routes(app)
         app.router.add_post(JOIN_PATH, joining.handle)
@@ -312,7 +312,7 @@ class HttpDoor:
 
     # --- requests of clients -----------------------------------------------------------------------------------------
 
-    def _ready_parts(self) -> Parts | None:
+    def _ready_parts(self) -> Components | None:
         return self._node.parts if self._node.ready else None
 
     async def _stream(self, request: web.Request) -> web.StreamResponse:
@@ -341,7 +341,7 @@ class HttpDoor:
     async def _session(self, request: web.Request) -> web.StreamResponse:
         return self._not_ready() if self._ready_parts() is None else show_session(current_caller(), request)
 
-    def _through_sdk(self, choose: "Callable[[Handlers], Handler]") -> Handler:
+    def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]") -> Handler:
         """Return a handler that passes requests to one that uses the SDK, which is loaded at first use."""
 
         async def handle(request: web.Request) -> web.StreamResponse:

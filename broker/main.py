@@ -13,12 +13,12 @@ import structlog
 from ottla.protocol.errors import OttlaError
 
 from .concurrency.file_budget import raise_file_limit
-from .concurrency.garbage import ShortCollections
+from .concurrency.garbage import GcFreezer
 from .concurrency.memory import keep_freed_memory, return_freed_memory
-from .config import Settings
-from .lifecycle.startup import DISK_ERRORS, NodeStopped, StartAgain, disk_refused
+from .lifecycle.startup import DISK_ERRORS, NodeStopped, RestartRequired, disk_refused
 from .node import Node
 from .observability.structured_logs import configure_logs, set_log_level
+from .settings import Settings
 
 log = structlog.get_logger(__name__)
 
@@ -36,7 +36,7 @@ def run_node(
     Raises OttlaError if the node cannot start, or must stop by itself.
     """
     configure_logs(settings.log_level)
-    collections = ShortCollections()
+    collections = GcFreezer()
     collections.start()
     keep_freed_memory()
     main = _run(settings, version, announce, lifeline, collections)
@@ -52,7 +52,7 @@ async def _run(
     version: str,
     announce: Callable[[Node], None] | None,
     lifeline: int | None,
-    collections: ShortCollections,
+    collections: GcFreezer,
 ) -> int:
     files_max = raise_file_limit()
     asked = _SignalledStop()
@@ -64,7 +64,7 @@ async def _run(
         asked.follow(_reader_of_certificates(node))
         try:
             return await _live(node, asked, announce)
-        except StartAgain as why:
+        except RestartRequired as why:
             if asked.first.done():
                 return EXIT_DONE
             _tell(f"{why.code}: {why}. This node starts again.")

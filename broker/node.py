@@ -11,60 +11,60 @@ from pathlib import Path
 import aiohttp
 import structlog
 
-from ottla.log.environment.chance import Chance, SystemChance, new_id
+from ottla.log.environment.chance import RandomSource, SystemRandomSource, new_id
 from ottla.log.environment.clock import Clock, SystemClock
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
 from ottla.protocol.errors import OttlaError
-from ottla.protocol.records import TlsDescription
+from ottla.protocol.nodes import TlsDescription
 from ottla.raft.consensus.snapshot import SnapshotDamaged
 from ottla.raft.consensus.wal_format import WalDamaged
-from ottla.raft.membership.forming import Formed, FormingRefused, form
-from ottla.raft.membership.forming_desk import FormingDesk
+from ottla.raft.membership.forming import BootstrapRefused, BootstrapResult, form
+from ottla.raft.membership.forming_desk import BootstrapHandler
 from ottla.raft.membership.generations import GenerationWatch
-from ottla.raft.membership.joining import JoinDesk
-from ottla.raft.membership.seal import Seal
-from ottla.raft.membership.survey import RecoveryDesk
+from ottla.raft.membership.joining import JoinHandler
+from ottla.raft.membership.seal import DowngradeGuard
+from ottla.raft.membership.survey import RecoveryHandler
 from ottla.raft.metadata.security.state import Security
 from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.session import PeerSession
 
 from .concurrency.budgets import Budgets
-from .concurrency.environment import Doors
+from .concurrency.environment import Environment
 from .concurrency.file_budget import LIMIT_MAX, FileBudget
 from .concurrency.memory_budget import MemoryBudget
-from .concurrency.threads import Workers
-from .config import Settings, option_of
+from .concurrency.threads import Executors
 from .control.node_ids import NodeIds
-from .http_port import HttpDoor
+from .http_port import HttpServer
 from .kafka.listener import KafkaListener, open_kafka
-from .lifecycle.assembly import Parts
+from .lifecycle.assembly import Components
 from .lifecycle.catching_up import catch_up
 from .lifecycle.checkpoints import checkpoint_forever
 from .lifecycle.node_certificate import NodeCertificate
-from .lifecycle.quorum_recovery import QuorumRecovery
+from .lifecycle.quorum_recovery import UnsafeRecovery
 from .lifecycle.run_registration import RunRegistration
-from .lifecycle.self_report import SelfReport
-from .lifecycle.shutdown import Departure
+from .lifecycle.self_report import NodeReporter
+from .lifecycle.shutdown import ControlledShutdown
 from .lifecycle.startup import (
     NodeStopped,
-    StartAgain,
+    RestartRequired,
     check_secrets_are_hidden,
     lock_directory,
     make_desk,
     make_room,
     read_secret,
 )
-from .observability.cluster_state import ClusterState
+from .observability.cluster_state import ClusterCollector
 from .observability.metrics import Metrics
 from .observability.quorum_syncs import timing_syncs
-from .observability.running_out import RunningOut
+from .observability.running_out import ExpiryCollector
 from .security.http_logins import HttpLogins
 from .security.issuer.tokens import issued_tokens
 from .security.remembered_mode import RememberedMode
 from .security.security_log import SecurityLog
+from .settings import Settings, option_of
 from .tls.between_nodes import TlsBetweenNodes
 from .tls.certificates import Certificates
 
@@ -88,7 +88,7 @@ class Node:
         version: str,
         storage: Storage | None = None,
         clock: Clock | None = None,
-        chance: Chance | None = None,
+        chance: RandomSource | None = None,
         report: Callable[[str], None] = lambda line: None,
         set_log_level: Callable[[str], None] = lambda level: None,
         can_use_tls: bool = True,
@@ -98,7 +98,7 @@ class Node:
         self.clock = clock or SystemClock()
         self.budgets = Budgets(MemoryBudget(settings.inflight_bytes_max), FileBudget(self.clock, files_max))
         self.storage = storage or self.budgets.files.storage
-        self.chance = chance or SystemChance()
+        self.chance = chance or SystemRandomSource()
         self.path = Path(settings.data)
         self.state = "starting"
         # Each request reads this clock several times, so SystemClock's extra call is avoided.
@@ -107,8 +107,8 @@ class Node:
         self.metrics.registry.register(self.budgets.files)
         self.port = 0
         self.schemas_port: int | None = None  # the second port, which has only the schema registry
-        self.parts: Parts | None = None
-        self.report: SelfReport | None = None
+        self.parts: Components | None = None
+        self.report: NodeReporter | None = None
         self.version = version
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._tell = report
@@ -116,7 +116,7 @@ class Node:
         self._incarnation = new_id(self.chance)
         self._stack = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
-        self._workers = Workers()
+        self._workers = Executors()
         self.certificates = Certificates() if can_use_tls else None
         self._peer_tls: TlsBetweenNodes | None = None
         self._certificate: NodeCertificate | None = None
@@ -124,7 +124,7 @@ class Node:
         self._security_log = SecurityLog(self.clock)
         self._run: RunRegistration | None = None
         self._session: aiohttp.ClientSession | None = None
-        self._http: HttpDoor | None = None
+        self._http: HttpServer | None = None
         self._kafka: KafkaListener | None = None
         self._remembering: asyncio.Future[None] | None = None  # the last write of the mode
 
@@ -152,8 +152,8 @@ class Node:
         directory = lock_directory(self._stack, self.path, self.storage, self.chance)
         make_room(self.settings, self.storage)
         desk = make_desk(self.settings, directory, secret, self.chance)
-        joining = JoinDesk(secret)
-        recovery = RecoveryDesk(secret, self.chance)
+        joining = JoinHandler(secret)
+        recovery = RecoveryHandler(secret, self.chance)
         mode = RememberedMode(self.storage, self.path, self._security)
         if mode.is_on and secret is None:
             raise NodeStopped(
@@ -168,7 +168,7 @@ class Node:
             await self._certificate.begin(directory.identity, mode.security())
         issued = issued_tokens(self.settings, self.clock, self._security_log.hashing.run)
         logins = HttpLogins(mode.security, secret, self.clock, self.chance, self._security_log, issued)
-        self._http = HttpDoor(self, self.settings, self.metrics, self.budgets, desk, joining, recovery, logins)
+        self._http = HttpServer(self, self.settings, self.metrics, self.budgets, desk, joining, recovery, logins)
         await self._open_ports(self._http)
         self._session = aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=None), connector=aiohttp.TCPConnector(limit=0)
@@ -187,11 +187,11 @@ class Node:
             host=self.settings.advertised_host,
             port=self.port,
         )
-        seal = Seal(directory, self._workers.run_for_raft)
+        seal = DowngradeGuard(directory, self._workers.run_for_raft)
         parts = await self._start_raft(formed, local, secret, self._session, seal)
         parts.on_voters.append(desk.learn_voters)
         parts.find_voters = partial(desk.find_voters, self._session)
-        recovering = QuorumRecovery(parts, local, desk, self._session, self._workers, self.chance, self._fail)
+        recovering = UnsafeRecovery(parts, local, desk, self._session, self._workers, self.chance, self._fail)
         recovery.look, recovery.begin = recovering.look, recovering.begin
         self._spawn(self._watch_generation(desk, parts, self._session).run(), "generation")
         self._spawn(parts.controller.run(), "controller")
@@ -214,7 +214,7 @@ class Node:
         await self._become_ready(parts, self._http, mode)
         log.info("node.ready", seconds=round(self.clock.monotonic() - self._started_s, 3))
 
-    async def _open_ports(self, http: HttpDoor) -> None:
+    async def _open_ports(self, http: HttpServer) -> None:
         self.port = await self._listen(http.open, self.settings.http_address, "http")
         if (address := self.settings.schemas_address) is not None:
             self.schemas_port = await self._listen(http.open_registry, address, "schemas_http")
@@ -223,7 +223,7 @@ class Node:
         if self.certificates is not None:
             self.certificates.when_ready(self._answer_tls)
 
-    async def _become_ready(self, parts: Parts, http: HttpDoor, mode: RememberedMode) -> None:
+    async def _become_ready(self, parts: Components, http: HttpServer, mode: RememberedMode) -> None:
         """Say that the node is ready, and follow each further change of users, permissions and mode."""
         parts.on_security.append(http.security_changed)
         parts.api.clients.ports.append(http.connections)
@@ -281,7 +281,7 @@ class Node:
                 hint=f"Use {option_of(setting)}HOST:PORT, or stop the process that uses the port.",
             ) from error
 
-    async def _form(self, desk: FormingDesk, session: aiohttp.ClientSession) -> Formed:
+    async def _form(self, desk: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapResult:
         try:
             return await form(
                 desk,
@@ -291,12 +291,17 @@ class Node:
                 run_blocking=self._workers.run_for_raft,
                 report=lambda line: self._tell(f"OTTLA-FORMING: {line}"),
             )
-        except FormingRefused as refused:
+        except BootstrapRefused as refused:
             raise NodeStopped(refused.message, code=refused.code) from refused
 
     async def _start_raft(
-        self, formed: Formed, local: PeerIdentity, secret: bytes | None, session: aiohttp.ClientSession, seal: Seal
-    ) -> Parts:
+        self,
+        formed: BootstrapResult,
+        local: PeerIdentity,
+        secret: bytes | None,
+        session: aiohttp.ClientSession,
+        seal: DowngradeGuard,
+    ) -> Components:
         known = formed.voter
         if known is not None and len(formed.voters) > 1 and known.port != self.port:
             self._tell(
@@ -314,9 +319,11 @@ class Node:
             raise NodeStopped(f"{error}.", code="OTTLA-LOG-DIRECTORY") from error
         return parts
 
-    def _watch_generation(self, desk: FormingDesk, parts: Parts, session: aiohttp.ClientSession) -> GenerationWatch:
+    def _watch_generation(
+        self, desk: BootstrapHandler, parts: Components, session: aiohttp.ClientSession
+    ) -> GenerationWatch:
         def follow(generation: Generation) -> None:
-            self._fail(StartAgain(f"this node follows generation {generation} of the quorum now"))
+            self._fail(RestartRequired(f"this node follows generation {generation} of the quorum now"))
 
         def silent_members() -> list[str]:
             leads_recovered = parts.generation != FIRST_GENERATION and parts.quorum.is_leader
@@ -339,9 +346,14 @@ class Node:
         return watch
 
     def _assemble(
-        self, formed: Formed, local: PeerIdentity, secret: bytes | None, session: aiohttp.ClientSession, seal: Seal
-    ) -> Parts:
-        doors = Doors(
+        self,
+        formed: BootstrapResult,
+        local: PeerIdentity,
+        secret: bytes | None,
+        session: aiohttp.ClientSession,
+        seal: DowngradeGuard,
+    ) -> Components:
+        doors = Environment(
             self.storage,
             self.clock,
             self.chance,
@@ -354,7 +366,7 @@ class Node:
             self.certificates,
             self._peer_tls,
         )
-        self.parts = parts = Parts(
+        self.parts = parts = Components(
             settings=self.settings,
             doors=doors,
             formed=formed,
@@ -367,7 +379,7 @@ class Node:
             seal=seal,
             security_log=self._security_log,
         )
-        self.report = report = SelfReport(
+        self.report = report = NodeReporter(
             parts,
             storage=self.storage,
             clock=self.clock,
@@ -376,9 +388,9 @@ class Node:
             describe_tls=self._describe_tls,
         )
         self.metrics.add_gauges(report)
-        self.metrics.registry.register(ClusterState(report.view, self.version))
+        self.metrics.registry.register(ClusterCollector(report.view, self.version))
         self.metrics.registry.register(
-            RunningOut(
+            ExpiryCollector(
                 self._certificate_expires_ms,
                 report.directories,
                 self.clock,
@@ -387,7 +399,7 @@ class Node:
         )
         return parts
 
-    def _serve(self, parts: Parts, run: RunRegistration) -> None:
+    def _serve(self, parts: Components, run: RunRegistration) -> None:
         self._spawn(parts.channel.beat_forever(lambda: parts.quorum.applied_index), "heartbeats")
         self._spawn(parts.isr_keeper.run(), "isr")
         assert run.broker_epoch is not None
@@ -408,7 +420,7 @@ class Node:
         self._spawn(parts.history.run(), "history")
         self._spawn(parts.copies.run(), "metadata-copies")
 
-    async def _until_unfenced(self, parts: Parts) -> None:
+    async def _until_unfenced(self, parts: Components) -> None:
         while not self.failed.done():
             registration = parts.manager.image.brokers.get(parts.node_id)
             if registration is not None and not registration.fenced and parts.manager.active:
@@ -419,7 +431,7 @@ class Node:
 
     # --- while it runs -----------------------------------------------------------------------------------------------
 
-    async def _flush(self, parts: Parts) -> None:
+    async def _flush(self, parts: Components) -> None:
         await parts.logs.run_flusher(self._workers.run_for_logs)
         raise NodeStopped(f"a write or sync failed: {parts.logs.failed}", code="OTTLA-STORAGE-FAILED")
 
@@ -488,13 +500,13 @@ class Node:
         self.parts.queues.keeper.finish()
         await self._http.answered()
 
-    def _departure(self) -> Departure | None:
+    def _departure(self) -> ControlledShutdown | None:
         if self.parts is None or self._run is None or self.state != "ready" or self.failed.done():
             return None
         assert self._run.broker_epoch is not None
-        return Departure(self.parts, self._run.broker_epoch, self.clock, self._workers.run_for_logs)
+        return ControlledShutdown(self.parts, self._run.broker_epoch, self.clock, self._workers.run_for_logs)
 
-    async def _hang_up(self, parts: Parts | None) -> None:
+    async def _hang_up(self, parts: Components | None) -> None:
         if parts is not None:
             await parts.stop()
         if self._kafka is not None:

@@ -39,14 +39,14 @@ SLICE = 200
 BACK_IN_SYNC_S = 60.0
 
 
-class Source(NamedTuple):
+class DemoFile(NamedTuple):
     """A file whose lines are sent as records."""
 
     name: str
     lines: list[bytes]
 
 
-class Failed(OttlaError):
+class DemoFailed(OttlaError):
     """The demonstration failed, for example because a record was lost."""
 
     code = "OTTLA-DEMO-FAILED"
@@ -71,7 +71,7 @@ def main() -> int:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def read_sources(root: Path) -> Iterator[Source]:
+def read_sources(root: Path) -> Iterator[DemoFile]:
     """Yield the Python files below ``root`` in order of their names, without installed packages and empty files."""
     for path in sorted(root.rglob("*.py")):
         if {"site-packages", "dist-packages"} & set(path.parts):
@@ -81,7 +81,7 @@ def read_sources(root: Path) -> Iterator[Source]:
         except OSError:
             continue
         if lines:
-            yield Source(str(path.relative_to(root)), lines)
+            yield DemoFile(str(path.relative_to(root)), lines)
 
 
 def _run(cluster: DevNodes) -> None:
@@ -103,7 +103,7 @@ def _tell(line: str) -> None:
     print(line, flush=True)
 
 
-class Tally:
+class FileDigests:
     """For each file, the number of its lines and a digest that depends on their order."""
 
     def __init__(self) -> None:
@@ -125,13 +125,13 @@ class Tally:
 
 
 class _Demo:
-    def __init__(self, client: "Client", cluster: DevNodes, sources: list[Source]) -> None:
+    def __init__(self, client: "Client", cluster: DevNodes, sources: list[DemoFile]) -> None:
         self._client = client
         self._cluster = cluster
         self._sources = sources
         self._clock = client.cluster.clock
         self._total = sum(len(source.lines) for source in sources)
-        self._sent = Tally()
+        self._sent = FileDigests()
         self._waiting: deque[RecordFuture] = deque()
         self._victim = 0
         self._killed_s = 0.0
@@ -210,7 +210,7 @@ class _Demo:
         topic = await self._client.admin.describe_topic(TOPIC)
         leader = topic.partitions[VICTIM_PARTITION].state.leader
         if leader is None:
-            raise Failed(f"partition {VICTIM_PARTITION} has no leader")
+            raise DemoFailed(f"partition {VICTIM_PARTITION} has no leader")
         self._victim = int(leader)
         self._killed_s = self._clock.monotonic()
         self._cluster.kill(self._victim)
@@ -237,14 +237,14 @@ class _Demo:
                 _tell(f"n{self._victim} has caught up: every partition has {NODES} replicas in sync")
                 return
             if self._clock.monotonic() > deadline_s:
-                raise Failed(f"n{self._victim} did not catch up within {BACK_IN_SYNC_S:g} s")
+                raise DemoFailed(f"n{self._victim} did not catch up within {BACK_IN_SYNC_S:g} s")
             await asyncio.sleep(0.1)
 
     # --- comparing what was read -------------------------------------------------------------------------------------
 
     async def _prove(self) -> None:
         started_s = self._clock.monotonic()
-        found, records = Tally(), 0
+        found, records = FileDigests(), 0
         async with self._client.consumer(TOPIC, start="earliest") as consumer:
             async for record in consumer.read_to_end():
                 found.add((record.key or b"").decode(), record.value or b"")
@@ -253,16 +253,16 @@ class _Demo:
         _tell(f"Read back {records:,} records in {seconds:.1f} s: {records / seconds:,.0f} records/s")
         check_tallies(self._sent.result(), found.result())
         if self._failover_s is None:
-            raise Failed("no record of the killed leader's partition was acknowledged after the kill")
+            raise DemoFailed("no record of the killed leader's partition was acknowledged after the kill")
         _tell(f"Proved by SHA-256: every line of {len(self._sources):,} files is there, once, and in order")
 
 
 def check_tallies(sent: dict[str, tuple[str, int]], found: dict[str, tuple[str, int]]) -> None:
-    """Compare two results of ``Tally``. Raises Failed with the first file whose lines differ."""
+    """Compare two results of ``FileDigests``. Raises DemoFailed with the first file whose lines differ."""
     for name in sorted({*sent, *found}):
         if sent.get(name) != found.get(name):
             lines, stored = (tally.get(name, ("", 0))[1] for tally in (sent, found))
-            raise Failed(f"{name}: {lines} lines were sent, {stored} came back, and their digests differ")
+            raise DemoFailed(f"{name}: {lines} lines were sent, {stored} came back, and their digests differ")
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from ottla.protocol.error_codes import ErrorCode
-    from ottla.protocol.groups import ListedGroup
+    from ottla.protocol.group_admin import ListedGroup
     from ottla.protocol.security.acls import AclEntry
     from ottla.protocol.security.users import UserDescription
 

@@ -8,35 +8,26 @@ from msgspec.structs import replace
 
 from ottla.log.environment.chance import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.hanging_transactions import HangingTransaction
-from ottla.protocol.records import (
-    EARLIEST,
-    LATEST,
-    BrokerEndpoint,
+from ottla.protocol.admin import (
     ConfigEntry,
     CreatePartitionsRequest,
     CreateTopicRequest,
-    DeleteRecordsResult,
     DeleteTopicRequest,
-    DescribeNodeRequest,
-    DescribeNodeResponse,
-    ErrorResponse,
-    MetadataRequest,
-    MetadataResponse,
-    OffsetResult,
-    PartitionMetadata,
-    Request,
     TopicChanged,
-    TopicMetadata,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.hanging_transactions import HangingTransaction
+from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.offsets import EARLIEST, LATEST, DeleteRecordsResult, OffsetResult
+from ottla.protocol.records import ErrorResponse, Request
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 
 from .administration.configs import alter_configs, checked_configs, describe_configs, refusal, text_of
 from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
 from .administration.hanging_transactions import HangingTransactionList, abort_hanging, list_hanging
-from .administration.log_directories import DirectoryMoves, log_directories, move_to_directories
+from .administration.log_directories import TargetDirectories, log_directories, move_to_directories
 from .administration.permissions import check_permission
 from .administration.queues import QueueDescription, describe_queue, pause_queue, set_queue
 from .administration.reassignment import Changed, ReplicaState, drain, elect, move, replica_states
@@ -270,7 +261,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         return await move(self._cluster, moves, validate_only=validate_only)
 
     async def move_to_directories(
-        self, node: int, moves: DirectoryMoves, *, validate_only: bool = False
+        self, node: int, moves: TargetDirectories, *, validate_only: bool = False
     ) -> tuple[ReplicaDirectoryResult, ...]:
         """Start to move a node's replicas, given as (topic, number), to other directories of its ``log.dirs``.
 

@@ -8,13 +8,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, overload
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
 from .admin import Admin
 from .cluster.callbacks import awaited, name_of, named
-from .cluster.coordinator import GroupCoordinator
+from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.login import Login, TokenFunction
 from .cluster.metadata import Cluster
 from .cluster.option_names import check_names, fields_of, only_known_arguments
@@ -31,17 +31,17 @@ from .errors import ConfigError
 from .group.classic_membership import ClassicMembership, ClassicSubscription
 from .group.consumer_member import Subscription
 from .group.consumer_membership import ConsumerMembership
-from .group.membership import Membership, Reader as PartitionReader
+from .group.membership import Membership, RebalanceListener
 from .group.options import GroupOptions
 from .group_consumer import GroupConsumer
 from .metrics import ClientMetrics, Latencies
 from .pattern_consumer import PatternConsumer
-from .produce.encoding import Encoding, OnSend
+from .produce.encoding import OnSend, RecordEncoding
 from .produce.options import ProducerOptions
 from .produce.transactional_id import check_transactional_id
 from .produce.transactional_ids import TransactionalIds
 from .producer import Producer
-from .queue.crew import Crews
+from .queue.crew import SharedFetchers
 from .queue.queue import Queue
 from .records import K, V
 from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
@@ -67,7 +67,7 @@ def connect(
     cert: str | Path | None = None,
     key: str | Path | None = None,
     clock: Clock | None = None,
-    chance: Chance | None = None,
+    chance: RandomSource | None = None,
 ) -> "Client":
     """Create a client for a cluster. ``servers`` has some of its nodes, as ``"host:port,host:port"`` or a list.
 
@@ -86,12 +86,12 @@ def connect(
     addresses = parse_servers(servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
 
-    def cluster(clock: Clock | None = None, chance: Chance | None = None) -> Cluster:
+    def cluster(clock: Clock | None = None, chance: RandomSource | None = None) -> Cluster:
         login = None if credentials is None else Login(credentials, scheme_of(tls))
         return Cluster(addresses, clock=clock, chance=chance, login=login, tls=tls)
 
     client = Client(cluster(clock, chance))
-    client._crews = Crews(client.cluster, cluster)
+    client._crews = SharedFetchers(client.cluster, cluster)
     return client
 
 
@@ -109,7 +109,7 @@ class Client:
         self._producers: weakref.WeakSet[Producer[Any, Any]] = weakref.WeakSet()
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
-        self._crews = Crews(self.cluster)
+        self._crews = SharedFetchers(self.cluster)
         self._transactional_ids = TransactionalIds(self.cluster)
 
     async def __aenter__(self) -> Self:
@@ -140,7 +140,7 @@ class Client:
         sent. Raises ConfigError.
         """
         check_names((ProducerOptions,), options, PRODUCER_ARGUMENTS)
-        encoding = Encoding(
+        encoding = RecordEncoding(
             self._codec(key, "key"), self._codec(value, "value"), chosen_functions("interceptors", interceptors)
         )
         made: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding)
@@ -169,7 +169,7 @@ class Client:
         After an abort it hands out the same records again.
         """
         check_names((ProducerOptions,), options, TRANSACTION_ARGUMENTS)
-        encoding = Encoding(
+        encoding = RecordEncoding(
             self._codec(key, "key"), self._codec(value, "value"), chosen_functions("interceptors", interceptors)
         )
         check_transactional_id(transactional_id)
@@ -361,8 +361,8 @@ def _join(
     subscribed: Subscribed,
     options: ConsumerOptions,
     group_options: GroupOptions,
-    coordinator: GroupCoordinator,
-    reader: PartitionReader,
+    coordinator: GroupCoordinatorClient,
+    reader: RebalanceListener,
 ) -> Membership:
     rebalance_timeout_ms = int(group_options.max_poll_interval_s * 1000)
     if group_options.protocol == "consumer":

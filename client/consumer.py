@@ -9,16 +9,16 @@ from typing import Generic, Self
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import Offset, TopicId
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.records import EARLIEST, LATEST
+from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .cluster.metadata import Cluster
 from .consume.arguments import check_batches, check_count, check_ends, check_offset, chosen_partitions
 from .consume.fetcher import BatchMemory, Fetcher
 from .consume.last_records import seek_to_last
-from .consume.options import ConsumerOptions, LogTruncated, Partition, consumer_closed
-from .consume.positions import Places
-from .consume.reader import Decode, Decoding, Reader, corrupt
-from .consume.single_reader import Loop, OneReader
+from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
+from .consume.positions import ConsumerPositions
+from .consume.reader import Decode, Decoding, RecordReader, corrupt
+from .consume.single_reader import Loop, ReaderGuard
 from .errors import ConfigError, TopicNotFound
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
@@ -35,7 +35,7 @@ def check_start(start: str | int) -> None:
         check_offset(start)
 
 
-class Consumer(Places, Generic[K, V]):
+class Consumer(ConsumerPositions, Generic[K, V]):
     """A consumer without a group, made by ``Client.consumer``. Use it as a context manager and iterate over it.
 
     It prefetches records in the background, up to ``prefetch_bytes``. Only one task at a time may read from it.
@@ -62,8 +62,8 @@ class Consumer(Places, Generic[K, V]):
         self._numbers = numbers
         self._started_s = cluster.clock.monotonic()
         self._fetcher = Fetcher(cluster, options)
-        self._reader = Reader(self._fetcher, cluster.clock, decoding or Decoding())
-        self._alone = OneReader()
+        self._reader = RecordReader(self._fetcher, cluster.clock, decoding or Decoding())
+        self._alone = ReaderGuard()
         self._filling: list[ConsumerRecord[K, V]] = []
         self._given_back = 0  # records that the reader returned, but that were not shown to the user
         self.lent: deque[ConsumerRecord[K, V]] = deque()  # passed to another thread, but not shown to the user yet
@@ -91,7 +91,7 @@ class Consumer(Places, Generic[K, V]):
             self._topic_id = topic_id
             if self._numbers is None:
                 self._fetcher.growing[self.topic] = topic_id
-            self._fetcher.add(Partition(self.topic, topic_id, number, self._start) for number in numbers)
+            self._fetcher.add(PartitionState(self.topic, topic_id, number, self._start) for number in numbers)
         return topic_id
 
     @property
@@ -228,7 +228,7 @@ class Consumer(Places, Generic[K, V]):
         check_ends(ends)
         ends = {number: min(end, (ends or {}).get(number, end)) for number, end in (await self.end_offsets()).items()}
         await self._fetcher.settle(self._options.request_timeout_s)
-        held: set[Partition] = set()
+        held: set[PartitionState] = set()
         try:
             self._end_handout(ends)
             self._fetcher.fetch_until(ends)
@@ -257,7 +257,7 @@ class Consumer(Places, Generic[K, V]):
         if opened.end_at(end):
             self._fetcher.cut(opened.partition, end)
 
-    def _hold_what_is_done(self, ends: dict[int, int], held: set[Partition]) -> None:
+    def _hold_what_is_done(self, ends: dict[int, int], held: set[PartitionState]) -> None:
         for partition in self._fetcher.partitions.values():
             if partition in held:
                 continue
@@ -273,7 +273,7 @@ class Consumer(Places, Generic[K, V]):
         self._fetcher.memory = memory
 
     def decode_elsewhere(self) -> Decode | None:
-        """Leave decoding to another thread, as ``Reader.decode_elsewhere`` does."""
+        """Leave decoding to another thread, as ``RecordReader.decode_elsewhere`` does."""
         return self._reader.decode_elsewhere()
 
     async def fetch_batches(self) -> AsyncIterator[tuple[int, RecordBatch]]:

@@ -9,21 +9,21 @@ from typing import Any, Generic, Self
 
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.records import EARLIEST, LATEST
+from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .cluster.metadata import Cluster
 from .consume.arguments import by_pair, check_batches, check_offset, pair
 from .consume.options import ConsumerOptions, check_name, consumer_closed
 from .consume.reader import Decode, Decoding
-from .consume.single_reader import Loop, OneReader
+from .consume.single_reader import Loop, ReaderGuard
 from .consume.subscription import Subscribed
 from .consume.unfinished_records import ColumnLease, Lease
 from .errors import ConfigError, ConnectFailed, OttlaError
-from .group.commits import Place
+from .group.commits import OffsetAndMetadata
 from .group.consumed import Consumed
 from .group.options import GroupOptions
-from .group.partitions import GroupPartitions, Join, in_callback
-from .group.positions import GroupPlaces
+from .group.partitions import GroupPartitions, MakeMembership, in_callback
+from .group.positions import GroupPositions
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
 
@@ -37,7 +37,7 @@ def _bytes_of(columns: RecordColumns[Any, Any]) -> int:
     return sum(map(len, filter(None, columns.values))) + sum(map(len, filter(None, columns.keys)))
 
 
-class GroupConsumer(GroupPlaces, Generic[K, V]):
+class GroupConsumer(GroupPositions, Generic[K, V]):
     """A consumer in a group, made by ``Client.consumer``. Use it as a context manager and iterate over it, in one task.
 
     A record is finished when the next one is requested, or when the block ends without an exception. Automatic commits
@@ -53,7 +53,7 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
         start: str,
         options: ConsumerOptions,
         group_options: GroupOptions,
-        join: Join,
+        join: MakeMembership,
         decoding: Decoding | None = None,
     ) -> None:
         options.check()
@@ -76,7 +76,7 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
         self._hand, self._commits = self._parts.hand, self._parts.commits
         self._membership = self._parts.membership
         self._fetcher.goes_on_without = self._goes_on_without
-        self._alone = OneReader()
+        self._alone = ReaderGuard()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._started = self._closed = self._gone = False
 
@@ -421,7 +421,7 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         return task
 
-    def _places(self, offsets: Mapping[tuple[str, int], int] | None) -> dict[TopicPartition, Place]:
+    def _places(self, offsets: Mapping[tuple[str, int], int] | None) -> dict[TopicPartition, OffsetAndMetadata]:
         self._check_open()
         self._fetcher.check()
         if offsets is None:
@@ -433,7 +433,8 @@ class GroupConsumer(GroupPlaces, Generic[K, V]):
             check_offset(offset)
         partitions = ((self._partition(*key), offset) for key, offset in given.items())
         return {
-            found.key: Place(offset, found.trail.before(offset), found.target.topic_id) for found, offset in partitions
+            found.key: OffsetAndMetadata(offset, found.trail.before(offset), found.target.topic_id)
+            for found, offset in partitions
         }
 
     @property

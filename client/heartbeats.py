@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from ottla.protocol.groups import HeartbeatRequest, HeartbeatResponse
+from ottla.protocol.classic_groups import HeartbeatRequest, HeartbeatResponse
 
-from .cluster.coordinator import GroupCoordinator
+from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
 from .group_consumer import GroupConsumer
 
@@ -19,4 +19,4 @@ async def send_heartbeat(cluster: Cluster, consumer: GroupConsumer[Any, Any]) ->
     who = consumer._membership.identity()
     if consumer.group is not None and who.member_id and who.epoch is not None:
         request = HeartbeatRequest(consumer.group, who.epoch, who.member_id, who.instance_id)
-        await GroupCoordinator(cluster, consumer.group).ask(request, HeartbeatResponse, timeout_s=TIMEOUT_S)
+        await GroupCoordinatorClient(cluster, consumer.group).ask(request, HeartbeatResponse, timeout_s=TIMEOUT_S)

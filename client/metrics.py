@@ -75,7 +75,7 @@ class Latencies(deque[float]):
         return round(ordered[min(len(ordered) - 1, len(ordered) * percent // 100)] * 1000, 3) if ordered else None
 
 
-class Tally:
+class ProducerCounters:
     """The counters behind a producer's metrics."""
 
     def __init__(self, now_s: float) -> None:

@@ -6,15 +6,15 @@ from typing import Any, NoReturn
 
 from ottla.log.model import TopicPartition
 
-from .cluster.coordinator import GroupCoordinator
+from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
 from .consume.options import ConsumerOptions
 from .consume.reader import Decoding
 from .consume.subscription import Subscribed
 from .errors import ConfigError
-from .group.membership import Membership, Reader as PartitionReader
+from .group.membership import Membership, RebalanceListener
 from .group.options import GroupOptions
-from .group.without_group import AloneMembership
+from .group.without_group import StandaloneMembership
 from .group_consumer import GroupConsumer
 from .records import K, V
 
@@ -29,8 +29,8 @@ class PatternConsumer(GroupConsumer[K, V]):
     def __init__(
         self, cluster: Cluster, pattern: str, start: Any, options: ConsumerOptions, decoding: Decoding
     ) -> None:
-        def join(_: GroupCoordinator, reader: PartitionReader) -> Membership:
-            return AloneMembership(cluster, subscribed, reader)
+        def join(_: GroupCoordinatorClient, reader: RebalanceListener) -> Membership:
+            return StandaloneMembership(cluster, subscribed, reader)
 
         subscribed = Subscribed(cluster, (), pattern)
         super().__init__(cluster, subscribed, None, start, options, GroupOptions(auto_commit=False), join, decoding)

@@ -7,23 +7,23 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
-from ottla.log.batch.records import Header
+from ottla.log.batch.batch_format import Header
 from ottla.protocol.error_codes import ErrorCode
 
 from .cluster.metadata import Cluster
 from .errors import BufferFull, OttlaError, RequestFailed
-from .metrics import ProducerMetrics, Tally
+from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator
 from .produce.delivery import with_delivery
 from .produce.encoded_columns import EncodedColumns, OutgoingColumns, encode_columns
-from .produce.encoding import Encoding, HeadersLike, OutgoingRecord, content_size, header_list, header_size
-from .produce.failures import Failures
-from .produce.open_transaction import OpenTransaction
+from .produce.encoding import HeadersLike, OutgoingRecord, RecordEncoding, content_size, header_list, header_size
+from .produce.failures import FailureReporter
+from .produce.open_transaction import CurrentTransaction
 from .produce.options import ProducerOptions
-from .produce.outcome import Outcome, Waiter
+from .produce.outcome import SendWaiter, SharedResult
 from .produce.partitioner import StickyChoice
-from .produce.placement import Placement, Record, Records, Topic
-from .produce.progress import Progress
+from .produce.placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic
+from .produce.progress import DeliveryProgress
 from .produce.send_columns import SendsColumns
 from .produce.sender import ProducerBatch, Sender
 from .produce.unflushed import warn_of_unflushed
@@ -63,25 +63,25 @@ class Producer(SendsColumns[K, V]):
         self,
         cluster: Cluster,
         options: ProducerOptions,
-        encoding: Encoding | None = None,
-        transaction: OpenTransaction | None = None,
+        encoding: RecordEncoding | None = None,
+        transaction: CurrentTransaction | None = None,
     ) -> None:
         options.check()
-        self._encoding = encoding if encoding != Encoding() else None
-        self._tally = Tally(cluster.clock.monotonic())
+        self._encoding = encoding if encoding != RecordEncoding() else None
+        self._tally = ProducerCounters(cluster.clock.monotonic())
         self.at_end = warn_of_unflushed(self, self._tally)
         self._cluster = cluster
         self._clock = cluster.clock
         self._options = options
         self._transaction = transaction
-        self._failures = Failures(self._tally, transaction)
+        self._failures = FailureReporter(self._tally, transaction)
         limits = replace(options.limits(), transactional=transaction is not None)
-        self._accumulator: Accumulator[Waiter] = Accumulator(limits)
+        self._accumulator: Accumulator[SendWaiter] = Accumulator(limits)
         if transaction is not None:
             self._accumulator.identity = transaction.identity
-        self._topics: dict[str, Topic] = {}
+        self._topics: dict[str, ProducerTopic] = {}
         self._placement = Placement(cluster, options, self._accumulator)
-        self._progress = Progress()
+        self._progress = DeliveryProgress()
         self._staging = Staging(
             cluster,
             options,
@@ -319,7 +319,7 @@ class Producer(SendsColumns[K, V]):
             self._cluster.check_loop()
         future: RecordFuture = loop.create_future()
         layout = None if known.staged else self._placement.layout(known)
-        record = Record(key, value, fields, partition, timestamp_ms, size, future)
+        record = EncodedRecord(key, value, fields, partition, timestamp_ms, size, future)
         if layout is None or type(value) is Unframed or type(key) is Unframed:
             self._staging.stage(known, record)
         else:
@@ -334,10 +334,10 @@ class Producer(SendsColumns[K, V]):
         self._tally.sent_bytes += size
         return future
 
-    def _begin_topic(self, name: str) -> Topic:
+    def _begin_topic(self, name: str) -> ProducerTopic:
         if not isinstance(name, str):
             raise TypeError(f"topic is {type(name).__name__}, not str.")
-        begun = self._topics[name] = Topic(name, StickyChoice(self._cluster.chance.randbelow))
+        begun = self._topics[name] = ProducerTopic(name, StickyChoice(self._cluster.chance.randbelow))
         return begun
 
     # --- sending columns ---------------------------------------------------------------------------------------------
@@ -369,7 +369,7 @@ class Producer(SendsColumns[K, V]):
             future.set_result(None)
             return future
         known = self._topics.get(columns.topic) or self._begin_topic(columns.topic)
-        records = Records(columns, Outcome(future))
+        records = EncodedRecords(columns, SharedResult(future))
         layout = None if known.staged else self._placement.layout(known)
         if layout is None or not columns.is_framed:
             self._staging.stage(known, records)

@@ -1,5 +1,10 @@
 """Computes moves of replicas that spread partitions evenly over brokers and racks, without asking a cluster."""
 
-from .administration.rebalancing import DoesNotFit, Machines, Move, Place, Racks, Replicas, plan, vacate
+from ottla.log.model import TopicPartitionKey
 
-__all__ = ["DoesNotFit", "Machines", "Move", "Place", "Racks", "Replicas", "plan", "vacate"]
+from .administration.rebalancing import DoesNotFit, Machines, Move, Racks, Replicas, plan, vacate
+
+Place = TopicPartitionKey
+"""The released name of TopicPartitionKey."""
+
+__all__ = ["DoesNotFit", "Machines", "Move", "Place", "Racks", "Replicas", "TopicPartitionKey", "plan", "vacate"]

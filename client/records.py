@@ -5,7 +5,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Generic, NamedTuple
 
-from ottla.log.batch.records import Header
+from ottla.log.batch.batch_format import Header
+from ottla.log.model import TopicPartitionKey as TopicPartitionKey
 from ottla.protocol.json_fields import whole_number
 
 if TYPE_CHECKING:

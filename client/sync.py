@@ -21,7 +21,7 @@ from pathlib import Path
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Self, overload
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 
 from . import client as _client
@@ -30,8 +30,8 @@ from .blocking.consumer import Consumer
 from .blocking.group_consumer import GroupConsumer
 from .blocking.producer import Producer, Transaction
 from .blocking.queue import Job, Queue
-from .blocking.threads import Background, Worker
-from .blocking.wrapper import Mirrored
+from .blocking.threads import CallbackThread, LoopThread
+from .blocking.wrapper import BlockingWrapper
 from .client import KeyKind, ValueKind
 from .cluster.login import TokenFunction
 from .cluster.option_names import only_known_arguments
@@ -120,7 +120,7 @@ def connect(
     cert: str | Path | None = None,
     key: str | Path | None = None,
     clock: Clock | None = None,
-    chance: Chance | None = None,
+    chance: RandomSource | None = None,
 ) -> "Client":
     """Create a blocking client for a cluster. The arguments are those of ``ottla.client.connect``.
 
@@ -132,13 +132,13 @@ def connect(
     return Client(inner)
 
 
-class Client(Mirrored):
+class Client(BlockingWrapper):
     """The blocking version of ``ottla.client.Client``."""
 
     def __init__(self, inner: _client.Client) -> None:
-        super().__init__(inner, Background())
+        super().__init__(inner, LoopThread())
         self.admin = Admin(inner.admin, self._background)
-        self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
+        self._workers: weakref.WeakSet[CallbackThread] = weakref.WeakSet()
 
     def __enter__(self) -> Self:
         try:
@@ -242,7 +242,7 @@ class Client(Mirrored):
     ) -> Any:
         """Create a consumer, as ``ottla.client.Client.consumer`` does. Raises ConfigError."""
         chosen = {"partitions": partitions, "key": key, "value": value, "on_error": on_error}
-        worker = Worker()
+        worker = CallbackThread()
         for name in CALLBACKS:
             if callable(options.get(name)):
                 options[name] = worker.wrapped(options[name])
@@ -292,7 +292,7 @@ class Client(Mirrored):
                 worker.stop()
 
 
-def _in_worker(assignor: Any, worker: Worker) -> Any:
+def _in_worker(assignor: Any, worker: CallbackThread) -> Any:
     """Make a user's own assignor run in the worker's thread. The SDK's assignors, given by name, stay as they are."""
     if isinstance(assignor, str) or not callable(getattr(assignor, "assign", None)):
         return assignor

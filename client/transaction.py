@@ -8,20 +8,20 @@ from typing import Any, Self, TypeVar
 
 from ottla.protocol.committed_offsets import TransactionOf
 
-from .cluster.coordinator import GroupCoordinator
+from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
 from .consume.arguments import by_pair, check_number, check_offset
 from .consume.options import check_name
 from .errors import BufferFull, ConfigError, Fenced, OttlaError, TransactionAborted
-from .group.commits import Place
+from .group.commits import OffsetAndMetadata
 from .group.consumed import Consumed
 from .group.transaction_offsets import commit_in_transaction
 from .group_consumer import GroupConsumer
 from .limits import SECONDS_MAX
 from .produce.delivery import with_delivery
 from .produce.encoded_columns import EncodedColumns, OutgoingColumns
-from .produce.encoding import Encoding, HeadersLike
-from .produce.open_transaction import OpenTransaction
+from .produce.encoding import HeadersLike, RecordEncoding
+from .produce.open_transaction import CurrentTransaction
 from .produce.options import ProducerOptions
 from .produce.send_columns import SendsColumns
 from .produce.transactional_id import TransactionalId
@@ -47,7 +47,7 @@ class Transaction(SendsColumns[K, V]):
         cluster: Cluster,
         transactional_id: TransactionalId,
         options: ProducerOptions,
-        encoding: Encoding,
+        encoding: RecordEncoding,
         timeout_s: float,
         on_producer: Callable[[Producer[K, V]], None],
         consumer: GroupConsumer[Any, Any] | None = None,
@@ -71,7 +71,7 @@ class Transaction(SendsColumns[K, V]):
         self._consumer = consumer
         self._consumed: Consumed | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._open: OpenTransaction | None = None
+        self._open: CurrentTransaction | None = None
         self._producer: Producer[K, V] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._calls = 0  # of ``send`` and ``commit_offsets`` that have not returned
@@ -91,7 +91,7 @@ class Transaction(SendsColumns[K, V]):
         try:
             identity = await self._id.begin(self._timeout_ms, patience_s=self._options.delivery_timeout_s)
             self._stopping, self._is_empty = None, True
-            self._open = OpenTransaction(self._id.name, identity, self._stop)
+            self._open = CurrentTransaction(self._id.name, identity, self._stop)
             self._producer = Producer(self._cluster, self._options, self._encoding, self._open)
             self._on_producer(self._producer)
             self._consumed = None if self._consumer is None else self._consumer.take_part(self._open.fail)
@@ -143,7 +143,7 @@ class Transaction(SendsColumns[K, V]):
         if consumed is not None:
             consumed.keep(latency_s)
 
-    async def _deliver(self, opened: OpenTransaction, producer: Producer[K, V]) -> None:
+    async def _deliver(self, opened: CurrentTransaction, producer: Producer[K, V]) -> None:
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
         if self._consumed is not None and opened.failure is None and self._consumed.note_places():
             work = self._consumed.commit(self._named(opened), patience_s=self._options.delivery_timeout_s)
@@ -156,7 +156,7 @@ class Transaction(SendsColumns[K, V]):
         if opened.failure is not None:
             raise opened.failure
 
-    async def _abort(self, opened: OpenTransaction, error: BaseException) -> None:
+    async def _abort(self, opened: CurrentTransaction, error: BaseException) -> None:
         """Drop the records that are not sent yet, and abort.
 
         If the error is the transaction's own, this may raise Fenced or another TransactionAborted, which explain it.
@@ -190,7 +190,7 @@ class Transaction(SendsColumns[K, V]):
             return  # another thread has used the transaction after its end
         self._stopping = asyncio.create_task(self._producer.close(timeout_s=0), name="ottla-stop-transaction")
 
-    def _running(self) -> tuple[OpenTransaction, Producer[K, V]]:
+    def _running(self) -> tuple[CurrentTransaction, Producer[K, V]]:
         if self._open is None or self._producer is None:
             raise OttlaError(
                 "the transaction is not open.",
@@ -335,11 +335,11 @@ class Transaction(SendsColumns[K, V]):
             check_offset(offset)
         if not given:
             return
-        coordinator = self._id.groups.setdefault(group, GroupCoordinator(self._cluster, group))
+        coordinator = self._id.groups.setdefault(group, GroupCoordinatorClient(self._cluster, group))
         work = commit_in_transaction(
             coordinator,
             self._named(opened),
-            {key: Place(offset) for key, offset in given.items()},
+            {key: OffsetAndMetadata(offset) for key, offset in given.items()},
             patience_s=self._options.delivery_timeout_s,
         )
         await self._see_through(opened, work)
@@ -358,10 +358,10 @@ class Transaction(SendsColumns[K, V]):
             check_offset(offset)
         self._consumed.up_to = given
 
-    def _named(self, opened: OpenTransaction) -> TransactionOf:
+    def _named(self, opened: CurrentTransaction) -> TransactionOf:
         return TransactionOf(self._id.name, *opened.identity, begins=True)
 
-    async def _see_through(self, opened: OpenTransaction, work: Coroutine[Any, Any, T]) -> T:
+    async def _see_through(self, opened: CurrentTransaction, work: Coroutine[Any, Any, T]) -> T:
         """Await a part of the transaction. If it fails, the transaction can only be aborted."""
         self._is_empty = False
         self._calls += 1

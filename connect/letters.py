@@ -28,7 +28,7 @@ from .tasks.encoding import encoded, field_values
 from .tasks.schemas import NoSchema, SchemaForm
 from .tasks.transforms import chain
 
-Stored = ConsumerRecord[bytes, bytes]
+StoredDeadLetter = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
 ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
 """The settings of a topic for a user who may not describe them."""
@@ -100,7 +100,7 @@ class _Rows:
         self._wanted = {(each.identity, _row_of(each)) for each in self.letters}
         self._last: defaultdict[object, dict[int, int]] = defaultdict(dict)  # offsets by partition
 
-    def add(self, record: Stored) -> None:
+    def add(self, record: StoredDeadLetter) -> None:
         kinds: list[object] = ["any"] if self.letters else []
         for fields in filter(None, self._fields):
             row = field_values(fields, record.key, record.value)
@@ -139,7 +139,7 @@ def _row_of(letter: DeadLetter) -> tuple[str, ...] | None:
     return field_values(letter.identity or (), letter.record.key, letter.record.value)
 
 
-class Retried(NamedTuple):
+class RetryResult(NamedTuple):
     """The result of a retry: the number of records that were written, and the other letters with the reason."""
 
     written: int
@@ -214,7 +214,7 @@ class _History:
         self._places = {(each.number("partition"), each.number("offset")): each for each in letters}
         self._keys = {_canonical(each.record.key) for each in letters} - {None}
         self.rows = _Rows(letters)
-        self._originals: dict[tuple[int | None, int | None], Stored] = {}
+        self._originals: dict[tuple[int | None, int | None], StoredDeadLetter] = {}
         self._last: defaultdict[bytes | None, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
         self._generations: dict[tuple[str, str, str], int] = {}
         self._truncated_ms: int | None = None
@@ -224,7 +224,7 @@ class _History:
         for each in letters:
             self._add_generation(each.record)
 
-    def add(self, record: Stored) -> None:
+    def add(self, record: StoredDeadLetter) -> None:
         self.rows.add(record)
         key = _canonical(record.key)
         if record.key is not None:
@@ -241,14 +241,14 @@ class _History:
             self._last[key][record.partition] = record.offset, max(time_ms, record.timestamp_ms)
         self._add_generation(record)
 
-    def _add_generation(self, record: Stored) -> None:
+    def _add_generation(self, record: StoredDeadLetter) -> None:
         if (table := _table_of(record.headers)) is not None:
             name = table.source, table.schema, table.table
             self._generations[name] = max(table.generation, self._generations.get(name, table.generation))
             if table.truncated:
                 self._truncated_ms = max(record.timestamp_ms, self._truncated_ms or 0)
 
-    def original(self, letter: DeadLetter) -> Stored | None:
+    def original(self, letter: DeadLetter) -> StoredDeadLetter | None:
         """Return the record of a sink's letter as the topic has it, or None."""
         return self._originals.get((letter.number("partition"), letter.number("offset")))
 
@@ -291,7 +291,7 @@ class _History:
             return False
         return True
 
-    def _may_have_moved(self, original: Stored, count_then: int | None) -> bool:
+    def _may_have_moved(self, original: StoredDeadLetter, count_then: int | None) -> bool:
         """Return whether later records of a key may go to another partition, because the topic has grown."""
         count, hashes = len(self.ends), [each(original.key or b"") for each in HASHES]
         if count_then and count_then < count:
@@ -314,7 +314,7 @@ class _History:
             self._fitting[index, earlier] = fits
         return self._fitting[index, earlier]
 
-    def _against_source(self, record: Stored) -> str | None:
+    def _against_source(self, record: StoredDeadLetter) -> str | None:
         newest_ms = max((time_ms for _, time_ms in self._last[_canonical(record.key)].values()), default=None)
         if newest_ms is not None and (newest_ms == record.timestamp_ms or header(record.headers, OWN_TIME)):
             return NO_ORDER
@@ -391,7 +391,7 @@ async def retry_letters(client: Client, name: str, letters: list[DeadLetter]) ->
     return (await retry(client, name, letters)).written
 
 
-async def retry(client: Client, name: str, letters: list[DeadLetter], source: Configured | None = None) -> Retried:
+async def retry(client: Client, name: str, letters: list[DeadLetter], source: Configured | None = None) -> RetryResult:
     """Write letters into their topics again, except those that might undo a newer record. Raises OttlaError.
 
     The records and the note that all letters were handled are one transaction. Letters that have not passed the
@@ -455,7 +455,7 @@ def _as_yielded(letter: DeadLetter) -> Record:
     return Record(letter.topic, value, key, headers, stored.timestamp_ms, partition=letter.number("partition"))
 
 
-async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> Retried:
+async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> RetryResult:
     letters, left = await _finish(client, name, given, source)
     histories = {
         topic: await _read_history(client, topic, [each for each in letters if each.topic == topic])
@@ -487,7 +487,7 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
         for topic in {letter.topic for letter in chosen if letter.identity != ()}:
             await _check_rows(client, topic, histories[topic], [each for each in chosen if each.topic == topic], own)
         await transaction.commit_offsets(done, _group(name))
-    return Retried(len(chosen), left + skipped)
+    return RetryResult(len(chosen), left + skipped)
 
 
 def _in_order(letters: Sequence[DeadLetter]) -> list[DeadLetter]:

@@ -10,7 +10,6 @@ from ottla.client import ConsumerRecord, RecordColumns
 
 Headers = tuple[tuple[str, bytes | None], ...]
 Columns = RecordColumns[bytes, bytes]
-TopicPartition = tuple[str, int]
 
 
 @dataclass(slots=True)

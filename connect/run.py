@@ -12,12 +12,12 @@ from .configuration import Configured
 from .connector import Sink, Source
 from .tasks.dead_letters import bury, bury_in_transaction, dead_letters_of
 from .tasks.group_inputs import group_inputs
-from .tasks.ledger import ClusterLedger
-from .tasks.progress import Progress
+from .tasks.ledger import ClusterOffsetStore
+from .tasks.progress import TaskProgress
 from .tasks.schemas import SchemaForm
 from .tasks.sink_task import SinkTask
 from .tasks.source_task import SourceTask
-from .tasks.supervisor import State, Supervisor
+from .tasks.supervisor import ConnectorStatus, Supervisor
 from .tasks.transforms import chain
 
 log = logging.getLogger("ottla.connect")
@@ -50,9 +50,9 @@ class _Run:
         self.name = connector.name
         self._client = client
         self._connector = connector
-        self._ledger = ClusterLedger(client, self.name)
+        self._ledger = ClusterOffsetStore(client, self.name)
         self._supervisor = Supervisor(self.name, self._work)
-        self._progress = Progress(self.name)
+        self._progress = TaskProgress(self.name)
         self._task: SourceTask | SinkTask | None = None
         self._records = self._skipped = 0  # of earlier attempts
 
@@ -83,7 +83,7 @@ class _Run:
     def sample(self) -> tuple[int, int, int, bool, float, bool, int]:
         """Return the fields of a TaskSample."""
         task, progress, supervisor = self._task, self._progress, self._supervisor
-        is_restarting = supervisor.state is State.RESTARTING
+        is_restarting = supervisor.state is ConnectorStatus.RESTARTING
         return (
             self._records + (0 if task is None else task.records),
             progress.dead_letters,
@@ -98,14 +98,14 @@ class _Run:
 def make_task(
     client: Client,
     each: Configured,
-    ledger: ClusterLedger,
-    progress: Progress | None = None,
+    ledger: ClusterOffsetStore,
+    progress: TaskProgress | None = None,
     group_topics: Sequence[str] = (),
 ) -> SourceTask | SinkTask:
     """Return a task that runs a connector once. Raises ConfigError."""
     connector, transform = each.make(), chain(each.transforms)
     connector.attach(client)
-    progress = progress or Progress(each.name)
+    progress = progress or TaskProgress(each.name)
     if isinstance(connector, Source):
         of_group = (f"{ledger.group}-{kind}" for kind in ("configs", "status", "work"))
         connector.connect_topics |= {*of_group, *group_topics, ledger.offsets, dead_letters_of(each.name)}

@@ -12,9 +12,10 @@ from itertools import count
 from typing import Any
 
 from ottla.client import ConfigError
+from ottla.client.records import TopicPartitionKey
 
 from .connector import Sink, Source
-from .model import Bad, Batch, Record, Records, TopicPartition
+from .model import Bad, Batch, Record, Records
 from .tasks.calls import call
 from .tasks.encoding import encoded, position_of, position_value, unit_key
 from .tasks.ledger import SourceOutputs
@@ -36,8 +37,8 @@ Seen = tuple[str, bytes | None, bytes | None]
 """The topic, key and value of a record."""
 
 
-class MemoryLedger:
-    """Stores the records and positions of a source in memory. See SourceLedger."""
+class MemoryOffsetStore:
+    """Stores the records and positions of a source in memory. See OffsetStore."""
 
     def __init__(self) -> None:
         self.records: list[Record] = []
@@ -45,13 +46,13 @@ class MemoryLedger:
         self.is_cut = False  # set once the process that uses it counts as dead
 
     async def positions(self) -> Mapping[bytes, Any]:
-        """See SourceLedger.positions."""
+        """See OffsetStore.positions."""
         return {key: position_of(value) for key, value in self.stored.items()}
 
     @asynccontextmanager
-    async def begin(self) -> "AsyncIterator[MemoryOutputs]":
-        """See SourceLedger.begin."""
-        outputs = MemoryOutputs()
+    async def begin(self) -> "AsyncIterator[MemorySourceOutputs]":
+        """See OffsetStore.begin."""
+        outputs = MemorySourceOutputs()
         yield outputs
         await asyncio.sleep(0)
         if not self.is_cut:
@@ -64,7 +65,7 @@ class MemoryLedger:
         return [(record.topic, encoded(record.key), encoded(record.value)) for record in self.records]
 
 
-class MemoryOutputs:
+class MemorySourceOutputs:
     """See SourceOutputs."""
 
     def __init__(self) -> None:
@@ -98,14 +99,14 @@ class MemoryOutputs:
         """See SourceOutputs.room."""
 
 
-async def read_source(source: Source, ledger: MemoryLedger | None = None) -> list[Seen]:
+async def read_source(source: Source, ledger: MemoryOffsetStore | None = None) -> list[Seen]:
     """Run a source until it has nothing more, and return what it has written. Raises what it raises."""
-    ledger = ledger or MemoryLedger()
+    ledger = ledger or MemoryOffsetStore()
     await _until_idle(_source_task(source, ledger))
     return ledger.seen
 
 
-def _source_task(source: Source, ledger: MemoryLedger, transform: Transform = UNCHANGED) -> SourceTask:
+def _source_task(source: Source, ledger: MemoryOffsetStore, transform: Transform = UNCHANGED) -> SourceTask:
     def bury(outputs: SourceOutputs, bad: Bad) -> None:
         outputs.send(Record("dead", str(bad)))
 
@@ -145,7 +146,7 @@ async def check_source(
     """
     expected = await read_source(make())
     for moment in range(1, INTERRUPTIONS_MAX, every):
-        ledger = MemoryLedger()
+        ledger = MemoryOffsetStore()
         interrupted = await _until_idle(_source_task(make(), ledger), moment)
         found = await read_source(make(), ledger)
         is_same = sorted(found, key=repr) == sorted(expected, key=repr)
@@ -169,7 +170,7 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
             raise Bad(record, "refused")
         return [record]
 
-    ledger, source = MemoryLedger(), make()
+    ledger, source = MemoryOffsetStore(), make()
     before, source.errors_tolerance = source.errors_tolerance, tolerance
     task = _source_task(source, ledger, refuse)
     source.errors_tolerance = before
@@ -184,7 +185,7 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
 
 
 async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable[[], Awaitable[object]]) -> None:
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     before = len(await read_source(make(), ledger))
     await recreate()
     try:
@@ -208,9 +209,9 @@ class _Cluster:
     """What survives when a sink is killed."""
 
     topic_id: str = OLD_ID
-    committed: dict[TopicPartition, int] = field(default_factory=dict)
+    committed: dict[TopicPartitionKey, int] = field(default_factory=dict)
     suspects: list[Record] = field(default_factory=list)
-    letters: dict[tuple[TopicPartition, int | None], str] = field(
+    letters: dict[tuple[TopicPartitionKey, int | None], str] = field(
         default_factory=dict
     )  # the reasons, by place and offset
 
@@ -245,7 +246,7 @@ class _MemoryInputs:
     def is_behind(self) -> bool:
         return bool(self._records)
 
-    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         if self._writes is not None:
             self._writes -= 1
             if not self._writes:

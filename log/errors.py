@@ -29,7 +29,7 @@ class InvalidBatch(LogError):
         self.code = code
 
 
-class RecordTooLarge(LogError):
+class BatchTooLarge(LogError):
     """A batch larger than the topic's max.message.bytes."""
 
     code = "MESSAGE_TOO_LARGE"

@@ -50,6 +50,10 @@ class TopicPartition(NamedTuple):
         return f"{self.topic}-{self.partition}"
 
 
+TopicPartitionKey = tuple[str, int]
+"""A TopicPartitionKey, or a plain tuple that equals one. Users may pass either, and hot paths create the cheaper one."""
+
+
 class TopicIdPartition(NamedTuple):
     """A partition, identified by its topic's id, as in produce, fetch and replica requests."""
 

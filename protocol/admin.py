@@ -20,7 +20,7 @@ ChangeId = Annotated[str, msgspec.Meta(max_length=64)]
 """Id shared by all attempts at a change, so that retries execute it only once. Empty: no id."""
 
 
-Replicas = Annotated[tuple[BrokerId, ...], msgspec.Meta(max_length=32)]
+ReplicaIds = Annotated[tuple[BrokerId, ...], msgspec.Meta(max_length=32)]
 
 
 class CreateTopicRequest(Message, tag="create_topic"):
@@ -35,7 +35,7 @@ class CreateTopicRequest(Message, tag="create_topic"):
     replication_factor: int | None = None
     configs: dict[str, str] = msgspec.field(default_factory=dict)
     change_id: ChangeId = ""
-    assignments: Annotated[tuple[Replicas, ...], Many] | None = None
+    assignments: Annotated[tuple[ReplicaIds, ...], Many] | None = None
     validate_only: bool = False
 
 
@@ -56,7 +56,7 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
     name: Name
     count: int
     change_id: ChangeId = ""
-    assignments: Annotated[tuple[Replicas, ...], Many] | None = None
+    assignments: Annotated[tuple[ReplicaIds, ...], Many] | None = None
     validate_only: bool = False
 
 
@@ -84,7 +84,7 @@ class PartitionMove(Message):
 
     topic: Name
     partition: Int32
-    replicas: Replicas | None
+    replicas: ReplicaIds | None
 
 
 class AlterPartitionReassignmentsRequest(Message, tag="alter_partition_reassignments"):

@@ -5,7 +5,7 @@ from typing import Annotated
 import msgspec
 
 from .error_codes import ErrorCode
-from .group_fields import FEW, MAX_MEMBERS, GroupId, InstanceId, MemberId, Payload, Text
+from .group_fields import FEW, MAX_MEMBERS, GroupId, InstanceId, MemberId, OpaqueBytes, Text
 from .message import Int32, Message
 
 
@@ -13,7 +13,7 @@ class JoinProtocol(Message):
     """An assignor that a member supports, and the member's subscription in that assignor's format."""
 
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
-    metadata: Payload
+    metadata: OpaqueBytes
 
 
 class JoinGroupRequest(Message, tag="join_group"):
@@ -73,7 +73,7 @@ class MemberAssignment(Message):
     """The partitions that the group's leader assigns to one member, in the assignor's format."""
 
     member_id: MemberId
-    assignment: Payload
+    assignment: OpaqueBytes
 
 
 class SyncGroupRequest(Message, tag="sync_group"):

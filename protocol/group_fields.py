@@ -16,7 +16,7 @@ Text = Annotated[str, msgspec.Meta(max_length=4096)]
 MAX_MEMBERS = msgspec.Meta(max_length=10_000)
 FEW_MAX = 100
 FEW = msgspec.Meta(max_length=FEW_MAX)
-Payload = Annotated[bytes, msgspec.Meta(max_length=16 << 20)]
+OpaqueBytes = Annotated[bytes, msgspec.Meta(max_length=16 << 20)]
 """A member's subscription or assignment in the classic protocol. Only members read its content."""
 
 JOIN_EPOCH = 0

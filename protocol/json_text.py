@@ -24,7 +24,7 @@ _QUOTED = 20
 """Characters of wrong text that a message shows."""
 
 
-class Document(NamedTuple):
+class JsonDocument(NamedTuple):
     """One JSON value with its text, and the line on which it begins, from 1."""
 
     line: int
@@ -51,7 +51,7 @@ def _joined(found: re.Match[bytes]) -> bytes:
     return b", " if found[1] else b""
 
 
-def documents(text: str) -> Iterator[Document]:
+def documents(text: str) -> Iterator[JsonDocument]:
     """Split JSON lines, values that follow each other, or arrays of values. Raises ValueError, which names the line."""
     position, line = _skip(text, 0), 1
     counted = 0
@@ -64,7 +64,7 @@ def documents(text: str) -> Iterator[Document]:
                 is_array, position = False, _skip(text, position + 1)
             continue
         end = _end(text, position)
-        yield Document(line, text[position:end])
+        yield JsonDocument(line, text[position:end])
         position = _skip(text, end)
         if is_array:
             is_array, position = _after_element(text, position)

@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from .share_starts import EARLIEST, LATEST
+from .offsets import EARLIEST, LATEST
 
 T = TypeVar("T")
 

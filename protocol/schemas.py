@@ -7,10 +7,10 @@ from .message import Message
 DEFAULT_CONTEXT = "."
 """A context is a set of subjects. ``:.staging:orders`` is the subject ``orders`` in the context ``.staging``."""
 OWNERS = "owners"
-"""Before the path of an id, a GUID or a version: asks for the list of its ``Owner``s (level 3). Only nodes need it."""
+"""Before the path of an id, a GUID or a version: asks for the list of its ``SchemaOwner``s (level 3). Only nodes need it."""
 
 
-class Owner(msgspec.Struct, frozen=True, order=True):
+class SchemaOwner(msgspec.Struct, frozen=True, order=True):
     """A subject that has a certain schema, or with ``refers`` one that refers to it, perhaps through others.
 
     ``is_referenced`` is whether other schemas refer to that version of this subject.

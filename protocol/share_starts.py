@@ -6,7 +6,8 @@ record of the last hour. The metadata quorum decides by these rules, so released
 
 import re
 
-EARLIEST, LATEST = "earliest", "latest"
+from .offsets import EARLIEST, LATEST
+
 BY_DURATION = "by_duration:"
 START_MAX = 100
 """Limit of the characters of a value."""

@@ -30,20 +30,20 @@ _ONE_NEWS = Struct(">IIIIQQ")
 _ONE_POSITION_BYTES, _ONE_ANSWER = _ONE_POSITION.size, _ANSWER + 1
 ONE_ANSWER_HEAD_BYTES = _ONE_NEWS.size
 
-Position = tuple[int, Offset]
+CompactPosition = tuple[int, Offset]
 """A partition's number and the offset from which to fetch."""
-News = tuple[int, int, int, Offset, Offset]
+CompactResult = tuple[int, int, int, Offset, Offset]
 """A partition's number, leader epoch, size of its batches, high watermark and log start offset."""
 
 
-class ShortAnswer(NamedTuple):
+class CompactResponse(NamedTuple):
     """An answer's partitions, and the batches of each."""
 
-    news: Sequence[News]
+    news: Sequence[CompactResult]
     batches: Sequence[memoryview]
 
 
-def encode_question(positions: Sequence[Position]) -> bytes:
+def encode_question(positions: Sequence[CompactPosition]) -> bytes:
     """Return a question."""
     if len(positions) == 1:
         number, offset = positions[0]
@@ -51,12 +51,12 @@ def encode_question(positions: Sequence[Position]) -> bytes:
     return b"".join((_HEAD.pack(_QUESTION), *(_POSITION.pack(*each) for each in positions)))
 
 
-def decode_question(message: Buffer) -> Iterable[Position]:
+def decode_question(message: Buffer) -> Iterable[CompactPosition]:
     """Return the positions in a question. Raises BadFrame."""
     size = len(message)
     if size == _ONE_POSITION_BYTES:
         head, number, offset = _ONE_POSITION.unpack(message)
-        positions: Iterable[Position] = ((number, offset),)
+        positions: Iterable[CompactPosition] = ((number, offset),)
     elif size >= _HEAD.size and (size - _HEAD.size) % _POSITION.size == 0:
         (head,) = _HEAD.unpack_from(message)
         positions = list(_POSITION.iter_unpack(memoryview(message)[_HEAD.size :]))
@@ -67,7 +67,7 @@ def decode_question(message: Buffer) -> Iterable[Position]:
     return positions
 
 
-def encode_answer(news: Sequence[News]) -> bytes:
+def encode_answer(news: Sequence[CompactResult]) -> bytes:
     """Return an answer without its batches, which follow."""
     if len(news) == 1:
         return _ONE_NEWS.pack(_ONE_ANSWER, *news[0])
@@ -79,13 +79,13 @@ def encode_one_answer(number: int, epoch: int, high_watermark: Offset, log_start
     return _ONE_NEWS.pack(_ONE_ANSWER, number, epoch, len(batches), high_watermark, log_start) + batches
 
 
-def decode_answer(message: Buffer) -> ShortAnswer:
+def decode_answer(message: Buffer) -> CompactResponse:
     """Return an answer. Raises BadFrame."""
     view = memoryview(message)
     if (rest := len(message) - ONE_ANSWER_HEAD_BYTES) >= 0:
         fields = _ONE_NEWS.unpack_from(message)
         if fields[0] == _ONE_ANSWER and fields[3] == rest:
-            return new_tuple(ShortAnswer, ((fields[1:],), (view[ONE_ANSWER_HEAD_BYTES:],)))
+            return new_tuple(CompactResponse, ((fields[1:],), (view[ONE_ANSWER_HEAD_BYTES:],)))
     if len(view) < _HEAD.size:
         raise BadFrame(f"a short answer cannot have {len(view)} bytes")
     (head,) = _HEAD.unpack_from(view)
@@ -93,7 +93,7 @@ def decode_answer(message: Buffer) -> ShortAnswer:
     if head & ~_COUNT != _ANSWER or start > len(view):
         raise BadFrame(f"a short answer of {len(view)} bytes begins with {head:#x}")
     news = list(_NEWS.iter_unpack(view[_HEAD.size : start]))
-    return ShortAnswer(news, split_batches(view[start:], [each[2] for each in news]))
+    return CompactResponse(news, split_batches(view[start:], [each[2] for each in news]))
 
 
 class PartitionNumbers:

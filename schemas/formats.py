@@ -3,30 +3,32 @@
 from importlib import import_module
 from typing import Protocol, cast
 
-from .model import Break, Direction, SchemaInvalid, Stored, Text
+from .model import Break, Direction, InvalidSchema, SchemaText, StoredSchema
 
 KINDS = ("JSON", "PROTOBUF", "AVRO")
 _MODULES = {"AVRO": "avro", "JSON": "json_schema", "PROTOBUF": "protobuf"}
 
 
 class Format(Protocol):
-    """The functions that the module ``schema`` of each kind has. All of them raise SchemaInvalid."""
+    """The functions that the module ``schema`` of each kind has. All of them raise InvalidSchema."""
 
-    def stored(self, text: Text, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> Stored:
+    def stored(
+        self, text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False
+    ) -> StoredSchema:
         """Return the stored form of a schema. With ``normalize``, it does not depend on the order of its parts.
 
         Without ``strict``, this accepts some old schemas that today's rules refuse. ``level_2``: see jobs.Store.
         """
 
-    def breaks(self, reader: Text, writer: Text, direction: Direction) -> list[Break]:
+    def breaks(self, reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
         """Return all differences because of which ``reader`` could not read what ``writer`` wrote."""
 
-    def formatted(self, text: Text, form: str) -> str:
+    def formatted(self, text: SchemaText, form: str) -> str:
         """Return another text for the same schema, such as ``resolved`` for Avro. Without such a form: its own text."""
 
 
 def format_of(kind: str) -> Format:
-    """Return the functions of a kind. Raises SchemaInvalid."""
+    """Return the functions of a kind. Raises InvalidSchema."""
     if kind not in _MODULES:
-        raise SchemaInvalid(f"there are no schemas of the type {kind[:20]!r}, only {', '.join(KINDS)}")
+        raise InvalidSchema(f"there are no schemas of the type {kind[:20]!r}, only {', '.join(KINDS)}")
     return cast(Format, import_module(f"{__package__}.{_MODULES[kind]}.schema"))

@@ -6,24 +6,24 @@ from typing import NamedTuple
 import msgspec
 
 from .formats import format_of
-from .levels import Verdict, compare
-from .model import Break, Direction, SchemaInvalid, Stored, Text, check_deadline
+from .levels import CompatibilityResult, compare
+from .model import Break, Direction, InvalidSchema, SchemaText, StoredSchema, check_deadline
 
 
-class Known(NamedTuple):
+class RegisteredSchema(NamedTuple):
     """A schema of a registry."""
 
     kind: str
-    text: Text
+    text: SchemaText
 
 
-class Store(msgspec.Struct, tag=True, frozen=True):
+class Normalize(msgspec.Struct, tag=True, frozen=True):
     """Return the stored form of a schema. See formats.Format.
 
     With ``level_2``, return the form that a cluster of level 2 stores, and refuse what its nodes cannot read.
     """
 
-    schema: Known
+    schema: RegisteredSchema
     normalize: bool = False
     strict: bool = True
     level_2: bool = False
@@ -34,62 +34,62 @@ class Compare(msgspec.Struct, tag=True, frozen=True):
 
     level: str
     lenient: bool
-    new: Known
-    versions: tuple[tuple[int, Known], ...]
+    new: RegisteredSchema
+    versions: tuple[tuple[int, RegisteredSchema], ...]
 
 
-class Show(msgspec.Struct, tag=True, frozen=True):
+class Render(msgspec.Struct, tag=True, frozen=True):
     """Return another text for a schema. See formats.Format."""
 
-    schema: Known
+    schema: RegisteredSchema
     form: str
 
 
-class FindTwin(msgspec.Struct, tag=True, frozen=True):
+class FindEquivalent(msgspec.Struct, tag=True, frozen=True):
     """Return the newest version that says the same in another text, or None.
 
     An Avro schema may have its references put in, and with ``normalize`` the order of parts does not matter.
     """
 
-    schema: Known
+    schema: RegisteredSchema
     normalize: bool
-    versions: tuple[tuple[int, Known], ...]
+    versions: tuple[tuple[int, RegisteredSchema], ...]
 
 
-Job = Store | Compare | Show | FindTwin
-Done = Stored | list[Verdict] | str | int | None
+SchemaJob = Normalize | Compare | Render | FindEquivalent
+JobResult = StoredSchema | list[CompatibilityResult] | str | int | None
 
 
-def store(job: Store) -> Stored:
-    """See Store. Raises SchemaInvalid."""
+def store(job: Normalize) -> StoredSchema:
+    """See Normalize. Raises InvalidSchema."""
     form = format_of(job.schema.kind)
     found = form.stored(job.schema.text, normalize=job.normalize, strict=job.strict, level_2=job.level_2)
     try:
         found.schema.encode()
     except UnicodeEncodeError as error:
-        raise SchemaInvalid("it has half of a character that needs two \\u escapes") from error
+        raise InvalidSchema("it has half of a character that needs two \\u escapes") from error
     return found
 
 
-def find_breaks(job: Compare) -> list[Verdict]:
-    """See Compare. Raises SchemaInvalid."""
+def find_breaks(job: Compare) -> list[CompatibilityResult]:
+    """See Compare. Raises InvalidSchema."""
     return list(compare(job.level, job.new, job.versions, _breaks, job.lenient))
 
 
-def _breaks(reader: Known, writer: Known, direction: Direction) -> list[Break]:
+def _breaks(reader: RegisteredSchema, writer: RegisteredSchema, direction: Direction) -> list[Break]:
     check_deadline()
     if reader.kind != writer.kind:
         return [Break("The schema", direction.changed(reader.kind, writer.kind), "Use another subject for it.")]
     return format_of(reader.kind).breaks(reader.text, writer.text, direction)
 
 
-def show(job: Show) -> str:
-    """See Show. Raises SchemaInvalid."""
+def show(job: Render) -> str:
+    """See Render. Raises InvalidSchema."""
     return format_of(job.schema.kind).formatted(job.schema.text, job.form)
 
 
-def find_twin(job: FindTwin) -> int | None:
-    """See FindTwin."""
+def find_twin(job: FindEquivalent) -> int | None:
+    """See FindEquivalent."""
     kind, text = job.schema
     sought = {text.schema}
     if job.normalize and kind == "AVRO":  # it may have the normal form of level 2
@@ -101,28 +101,28 @@ def find_twin(job: FindTwin) -> int | None:
     return None
 
 
-def _other_texts(known: Known, sought: Text, normalize: bool) -> Iterator[str]:
+def _other_texts(known: RegisteredSchema, sought: SchemaText, normalize: bool) -> Iterator[str]:
     form = format_of(known.kind)
     try:
         if normalize:
             yield form.stored(known.text, normalize=True, strict=False).schema
         if known.text.others and not sought.others:
             yield form.formatted(known.text, "resolved")
-    except SchemaInvalid:
+    except InvalidSchema:
         return  # an old schema that nothing can equal
 
 
-def do(job: Job) -> Done:
-    """Do any job in this process. Raises SchemaInvalid."""
+def do(job: SchemaJob) -> JobResult:
+    """Do any job in this process. Raises InvalidSchema."""
     try:
         match job:
-            case Store():
+            case Normalize():
                 return store(job)
             case Compare():
                 return find_breaks(job)
-            case Show():
+            case Render():
                 return show(job)
-            case FindTwin():
+            case FindEquivalent():
                 return find_twin(job)
     except RecursionError as error:
-        raise SchemaInvalid("the schema is nested too deeply") from error
+        raise InvalidSchema("the schema is nested too deeply") from error

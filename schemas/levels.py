@@ -19,7 +19,7 @@ DEFAULT = "BACKWARD"
 SchemaT = TypeVar("SchemaT")
 
 
-class Verdict(NamedTuple):
+class CompatibilityResult(NamedTuple):
     """The conflicts with one version. With ``reads_old``, the new schema cannot read what that version wrote."""
 
     version: int
@@ -33,7 +33,7 @@ def compare(
     versions: Sequence[tuple[int, SchemaT]],
     breaks: Callable[[SchemaT, SchemaT, Direction], list[Break]],
     lenient: bool = False,
-) -> Iterable[Verdict]:
+) -> Iterable[CompatibilityResult]:
     """Yield what breaks at this level. ``versions`` has the versions that exist, the newest last.
 
     ``breaks`` compares a reader's schema with a writer's. Direction describes ``lenient``.
@@ -41,6 +41,6 @@ def compare(
     direction, _, scope = level.partition("_")
     for number, old in reversed(versions if scope else versions[-1:]):
         if direction in ("BACKWARD", "FULL") and (found := breaks(new, old, Direction(True, lenient))):
-            yield Verdict(number, True, found)
+            yield CompatibilityResult(number, True, found)
         if direction in ("FORWARD", "FULL") and (found := breaks(old, new, Direction(False, lenient))):
-            yield Verdict(number, False, found)
+            yield CompatibilityResult(number, False, found)

@@ -5,35 +5,35 @@ from contextvars import ContextVar
 from typing import NamedTuple
 
 
-class SchemaInvalid(ValueError):
+class InvalidSchema(ValueError):
     """A text is no schema. The message names the place and the cause."""
 
 
 DEADLINE: ContextVar[Callable[[], None] | None] = ContextVar("deadline", default=None)
-"""A callback that raises SchemaInvalid once the current job has exceeded its time limit."""
+"""A callback that raises InvalidSchema once the current job has exceeded its time limit."""
 
 
 def check_deadline() -> None:
-    """Raise SchemaInvalid if the job is out of time. Every step whose count can outgrow the schema calls this."""
+    """Raise InvalidSchema if the job is out of time. Every step whose count can outgrow the schema calls this."""
     if (check := DEADLINE.get()) is not None:
         check()
 
 
-class Other(NamedTuple):
+class ReferencedSchema(NamedTuple):
     """A schema that another one uses under ``name``."""
 
     name: str
     schema: str
 
 
-class Text(NamedTuple):
+class SchemaText(NamedTuple):
     """A schema with those that it refers to, each after those that it uses itself."""
 
     schema: str
-    others: tuple[Other, ...] = ()
+    others: tuple[ReferencedSchema, ...] = ()
 
 
-class Stored(NamedTuple):
+class StoredSchema(NamedTuple):
     """The part of a schema that a registry keeps. Schemas with the same ``identity`` are one schema with one id."""
 
     schema: str

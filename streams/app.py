@@ -14,14 +14,14 @@ from .durations import duration_ms, duration_or_zero_ms
 from .errors import OnError, check_on_error
 from .event_time import MARGIN_MS, IdlePolicy
 from .graph import Graph
-from .joins.everywhere import WholeSpec
+from .joins.everywhere import GlobalTableSpec
 from .joins.table import Table, keep_table, whole_table
 from .names import check_name
-from .queries.asking import Moment, Queries
+from .queries.asking import Queries, QueryTime
 from .resources import Resource
 from .schedules import Schedule
 from .state.codecs import store_codec
-from .steps.source import Input
+from .steps.source import InputTopic
 from .steps.topic_limits import TopicLimits
 from .stream import StoreOf, Stream
 from .topic_codecs import TopicKind, codec_of_topic
@@ -51,7 +51,7 @@ class _Default(float):
 DEFAULT_IDLE = _Default(MARGIN_MS / 1000)
 
 
-class Times(TypedDict, Generic[V], total=False):
+class EventTimeOptions(TypedDict, Generic[V], total=False):
     """The options of ``App.stream`` for event time."""
 
     time: Callable[[V], datetime | int]
@@ -136,14 +136,16 @@ class App(Queries):
         return [*self.graph.outputs, *self.graph.passages, *self.graph.changelogs, self.dead_letters]
 
     @overload
-    def stream(self, topic: str, **times: Unpack[Times[bytes]]) -> Stream[bytes | None, bytes]: ...
-
-    @overload
-    def stream(self, topic: str, *, value: TopicKind[V], **times: Unpack[Times[V]]) -> Stream[bytes | None, V]: ...
+    def stream(self, topic: str, **times: Unpack[EventTimeOptions[bytes]]) -> Stream[bytes | None, bytes]: ...
 
     @overload
     def stream(
-        self, topic: str, *, key: TopicKind[K], value: TopicKind[V], **times: Unpack[Times[V]]
+        self, topic: str, *, value: TopicKind[V], **times: Unpack[EventTimeOptions[V]]
+    ) -> Stream[bytes | None, V]: ...
+
+    @overload
+    def stream(
+        self, topic: str, *, key: TopicKind[K], value: TopicKind[V], **times: Unpack[EventTimeOptions[V]]
     ) -> Stream[K, V]: ...
 
     def stream(
@@ -158,7 +160,7 @@ class App(Queries):
         if time is not None and not callable(time):
             raise ConfigError(f"time is {time!r:.100}.", hint="Give a function of the value.")
         disorder_ms = duration_or_zero_ms("disorder", disorder)
-        given = Input(
+        given = InputTopic(
             topic, codec_of_topic(key, topic, "key"), codec_of_topic(value, topic, "value"), time, disorder_ms
         )
         return read_topic(self.graph, given)
@@ -186,8 +188,8 @@ class App(Queries):
             raise ConfigError("a table that is everywhere has no ttl.", hint="Leave out one of the two options.")
         keys, values = codec_of_topic(key, topic, "key"), codec_of_topic(value, topic, "value")
         if everywhere:
-            return whole_table(self.graph, WholeSpec(topic, keys, values))
-        stream = read_topic(self.graph, Input(topic, keys, values))
+            return whole_table(self.graph, GlobalTableSpec(topic, keys, values))
+        stream = read_topic(self.graph, InputTopic(topic, keys, values))
         return keep_table(stream, topic, 0 if history is None else duration_ms("history", history), ttl)
 
     def store(
@@ -243,13 +245,13 @@ class App(Queries):
         """
         from ottla.client.cluster.worker_port import tls_options
 
-        from .worker import Worker
+        from .worker import ApplicationWorker
 
         if is_loading.get():
             raise ConfigError(
                 "the file runs its application while it is loaded.", hint='Put this behind: if __name__ == "__main__":'
             )
-        await Worker(self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names)).run()
+        await ApplicationWorker(self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names)).run()
 
     def test(
         self,
@@ -258,7 +260,7 @@ class App(Queries):
         seed: int = 0,
         workers: int = 1,
         batch: int = 100,
-        start: Moment | None = None,
+        start: QueryTime | None = None,
         topics: Mapping[str, Mapping[str, object]] | None = None,
     ) -> "World":
         """Create a world in which the application runs without a cluster, on virtual time. See ``testing.World``."""

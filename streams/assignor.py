@@ -12,12 +12,12 @@ from ottla.client.group.assignors import TopicPartition
 
 from .roster.entries import UnitProgram
 
-Task = tuple[str, int]
+TaskKey = tuple[str, int]
 """A unit of topics and a partition number."""
-Takers = Callable[[Task], frozenset[str]]
+EligibleWorkers = Callable[[TaskKey], frozenset[str]]
 
 
-class Member(Protocol):
+class AssignorMember(Protocol):
     """The known facts about a worker."""
 
     @property
@@ -37,7 +37,7 @@ class Member(Protocol):
         """The message of its assignor to this one."""
 
 
-class Told(msgspec.Struct, frozen=True):
+class WorkerSubscription(msgspec.Struct, frozen=True):
     """The message of a worker to the assignor.
 
     * ``program``: what it does.
@@ -48,8 +48,8 @@ class Told(msgspec.Struct, frozen=True):
 
     program: tuple[UnitProgram, ...]
     copies: tuple[tuple[str, int, float], ...] = ()
-    heavy: tuple[Task, ...] = ()
-    ready: tuple[Task, ...] = ()
+    heavy: tuple[TaskKey, ...] = ()
+    ready: tuple[TaskKey, ...] = ()
 
 
 class TaskAssignor:
@@ -70,7 +70,7 @@ class TaskAssignor:
 
     def __init__(
         self,
-        tell: Callable[[], Told],
+        tell: Callable[[], WorkerSubscription],
         wants_rebalance: Callable[[], bool] = lambda: False,
         leaves: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -83,12 +83,12 @@ class TaskAssignor:
         return msgspec.msgpack.encode(self._tell())
 
     def assign(
-        self, members: Mapping[str, Member], partitions: Mapping[str, int]
+        self, members: Mapping[str, AssignorMember], partitions: Mapping[str, int]
     ) -> dict[str, frozenset[TopicPartition]]:
         """Return the partitions of each member. ``partitions`` has the number of partitions of each topic."""
         told = {name: self._read(members[name]) for name in sorted(members)}
         unit_of = _units(unit for one in told.values() for unit in one.program)
-        tasks: defaultdict[Task, list[TopicPartition]] = defaultdict(list)
+        tasks: defaultdict[TaskKey, list[TopicPartition]] = defaultdict(list)
         for topic, count in partitions.items():
             for number in range(count):
                 tasks[unit_of.get(topic, topic), number].append(TopicPartition(topic, number))
@@ -103,11 +103,11 @@ class TaskAssignor:
             )
         return {name: frozenset(places) for name, places in given.items()}
 
-    def _read(self, member: Member) -> Told:
+    def _read(self, member: AssignorMember) -> WorkerSubscription:
         try:
-            return msgspec.msgpack.decode(member.user_data, type=Told)
+            return msgspec.msgpack.decode(member.user_data, type=WorkerSubscription)
         except msgspec.MsgspecError:  # nothing
-            return Told(self._tell().program)
+            return WorkerSubscription(self._tell().program)
 
 
 def _units(units: Iterable[UnitProgram]) -> dict[str, str]:
@@ -120,7 +120,9 @@ def _units(units: Iterable[UnitProgram]) -> dict[str, str]:
     return found
 
 
-def _takers(told: Mapping[str, Told], unit_of: Mapping[str, str], holders: Mapping[Task, str]) -> Takers:
+def _takers(
+    told: Mapping[str, WorkerSubscription], unit_of: Mapping[str, str], holders: Mapping[TaskKey, str]
+) -> EligibleWorkers:
     """Return the function that tells which workers may get a task."""
     parts: defaultdict[str, defaultdict[str, frozenset[str]]] = defaultdict(lambda: defaultdict(frozenset))
     for name, one in told.items():
@@ -134,13 +136,13 @@ def _takers(told: Mapping[str, Told], unit_of: Mapping[str, str], holders: Mappi
             return frozenset(name for name, some in known.items() if some >= least)
         return frozenset(name for name, some in known.items() if not any(some < other for other in known.values()))
 
-    ready: defaultdict[Task, set[str]] = defaultdict(set)
+    ready: defaultdict[TaskKey, set[str]] = defaultdict(set)
     for name, one in told.items():
         for task in one.ready:
             ready[task].add(name)
     heavy = {task for one in told.values() for task in one.heavy}
 
-    def takers(task: Task) -> frozenset[str]:
+    def takers(task: TaskKey) -> frozenset[str]:
         if task in holders:
             able = of(task[0], parts[task[0]][holders[task]])
             return able & ready[task] if task in heavy else able
@@ -150,7 +152,7 @@ def _takers(told: Mapping[str, Told], unit_of: Mapping[str, str], holders: Mappi
     return takers
 
 
-def _owners(members: Mapping[str, Member]) -> dict[TopicPartition, str]:
+def _owners(members: Mapping[str, AssignorMember]) -> dict[TopicPartition, str]:
     """Return the owner of each partition. If two members claim one, the later generation is right."""
     found: dict[TopicPartition, tuple[int, str]] = {}
     for name in sorted(members):
@@ -162,7 +164,7 @@ def _owners(members: Mapping[str, Member]) -> dict[TopicPartition, str]:
     return {place: name for place, (_, name) in found.items()}
 
 
-def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[Task, list[TopicPartition]]) -> dict[Task, str]:
+def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[TaskKey, list[TopicPartition]]) -> dict[TaskKey, str]:
     """Return the member that has most of each task."""
     found = {}
     for task, places in tasks.items():
@@ -172,14 +174,14 @@ def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[Task, list[Top
     return found
 
 
-def _spread(task: Task) -> tuple[int, str]:
+def _spread(task: TaskKey) -> tuple[int, str]:
     """Sort tasks by partition number, so that each worker gets some of each unit."""
     return task[1], task[0]
 
 
-def _copies(told: Mapping[str, Told]) -> dict[Task, list[str]]:
+def _copies(told: Mapping[str, WorkerSubscription]) -> dict[TaskKey, list[str]]:
     """Return which members have files of each task, the newest first."""
-    found: defaultdict[Task, list[tuple[float, str]]] = defaultdict(list)
+    found: defaultdict[TaskKey, list[tuple[float, str]]] = defaultdict(list)
     for name, one in told.items():
         for unit, number, time_s in one.copies:
             found[unit, number].append((time_s, name))
@@ -187,18 +189,21 @@ def _copies(told: Mapping[str, Told]) -> dict[Task, list[str]]:
     return {task: [name for _, name in sorted(some, key=newest, reverse=True)] for task, some in found.items()}
 
 
-def evened(told: Mapping[str, Told], holders: Mapping[Task, str]) -> dict[Task, str]:
+def evened(told: Mapping[str, WorkerSubscription], holders: Mapping[TaskKey, str]) -> dict[TaskKey, str]:
     """Return an even assignment of tasks that all have a holder."""
     unit_of = _units(unit for one in told.values() for unit in one.program)
     return _balanced(told, holders, holders, _takers(told, unit_of, holders))
 
 
 def _balanced(
-    told: Mapping[str, Told], all_tasks: Iterable[Task], holders: Mapping[Task, str], takers: Takers
-) -> dict[Task, str]:
+    told: Mapping[str, WorkerSubscription],
+    all_tasks: Iterable[TaskKey],
+    holders: Mapping[TaskKey, str],
+    takers: EligibleWorkers,
+) -> dict[TaskKey, str]:
     """Assign tasks evenly. A holder keeps what it has, unless another worker has fewer tasks and may take one."""
     names, tasks, copies = list(told), sorted(all_tasks, key=_spread), _copies(told)
-    given: dict[str, list[Task]] = {name: [] for name in names}
+    given: dict[str, list[TaskKey]] = {name: [] for name in names}
     for task in tasks:
         if task in holders:
             given[holders[task]].append(task)
@@ -214,7 +219,9 @@ def _balanced(
     return {task: name for name, some in given.items() for task in some}
 
 
-def _move_one(given: Mapping[str, list[Task]], copies: Mapping[Task, Sequence[str]], takers: Takers) -> bool:
+def _move_one(
+    given: Mapping[str, list[TaskKey]], copies: Mapping[TaskKey, Sequence[str]], takers: EligibleWorkers
+) -> bool:
     """Move a task from a worker with many to one with few. Returns False if that makes nothing more even."""
     order = sorted(given, key=lambda name: len(given[name]))
     for rich in reversed(order):

@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client import Codec, ConfigError
 
-from .graph import PASSAGE, Graph, Node, Source
-from .options import Options, step_maker, step_name
+from .graph import PASSAGE, Graph, GraphNode, SourceNode
+from .options import StepOptions, step_maker, step_name
 from .state.codecs import BYTES, ExactCodec, format_of
 from .state.folds import Fold
 from .state.steps import KeyEncodeStep, KeyRestoreStep
 from .state.store import StoreSpec
-from .steps.operations import MAP, Operation
+from .steps.operations import MAP, StepOperation
 from .steps.plain import PlainStep
 from .steps.send import PassageStep, SendStep
-from .steps.source import Input, SourceStep
-from .steps.step import Step, TaskParts
+from .steps.source import InputTopic, SourceStep
+from .steps.step import Step, TaskContext
 from .topic_codecs import for_stores
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ UNKNOWN: Any = object()
 """The codec of keys or values whose type was not given."""
 
 
-class Types(NamedTuple):
+class StreamTypes(NamedTuple):
     """The known types of a stream's keys and values.
 
     ``topic`` is the topic whose partitions still follow from the keys, or None after a step that may change keys. A
@@ -51,26 +51,28 @@ def inferred(fold: Fold) -> Codec[Any]:
     return Inferred(codec.encode, codec.decode)
 
 
-class Building:
+class StreamBuilder:
     """A place in the description behind which further steps can be added."""
 
-    def __init__(self, graph: Graph, node: Node, types: Types) -> None:
+    def __init__(self, graph: Graph, node: GraphNode, types: StreamTypes) -> None:
         self._graph = graph
         self._node = node
         self._types = types
 
-    def _then(self, operation: Operation, function: Any, options: Options, types: Types) -> "Stream[Any, Any]":
+    def _then(
+        self, operation: StepOperation, function: Any, options: StepOptions, types: StreamTypes
+    ) -> "Stream[Any, Any]":
         return self._with(step_name(operation, function, options), step_maker(operation, function, options), types)
 
     def _with(
-        self, name: str, make: Callable[[str, TaskParts], Step], types: Types, uses: Sequence[StoreSpec] = ()
+        self, name: str, make: Callable[[str, TaskContext], Step], types: StreamTypes, uses: Sequence[StoreSpec] = ()
     ) -> "Stream[Any, Any]":
-        node = Node(self._graph.name(name), make)
+        node = GraphNode(self._graph.name(name), make)
         self._graph.expire_behind(node, uses)
         self._node.outputs.append(node)
         return stream_of(self._graph, node, types)
 
-    def _behind(self, node: Node, types: Types) -> "Stream[Any, Any]":
+    def _behind(self, node: GraphNode, types: StreamTypes) -> "Stream[Any, Any]":
         """Return the stream behind another step."""
         return stream_of(self._graph, node, types)
 
@@ -99,7 +101,7 @@ class Building:
         With ``commutes``, the step's results are the same in any order of the records.
         """
         self._graph.order_before(self._node)
-        placed: Building = self
+        placed: StreamBuilder = self
         if self._types.topic is None:
             placed = self._through(specs[0].name, without_values=without_values, commutes=commutes)
         assert placed._types.topic is not None
@@ -121,10 +123,10 @@ class Building:
             self._graph.order(topic)
         if not isinstance(key, ExactCodec):
             stream._send_to(topic, key or BYTES, value or BYTES, PassageStep)
-            return read_topic(self._graph, Input(topic, key, value))
+            return read_topic(self._graph, InputTopic(topic, key, value))
         stream = stream._with(f"encode keys for {name}", partial(KeyEncodeStep, codec=key), self._types)
         stream._send_to(topic, BYTES, value or BYTES, PassageStep)
-        read = read_topic(self._graph, Input(topic, key, value))
+        read = read_topic(self._graph, InputTopic(topic, key, value))
         return read._with(f"restore keys for {name}", partial(KeyRestoreStep, codec=key), read._types)
 
     def _send_to(
@@ -132,24 +134,26 @@ class Building:
     ) -> None:
         self._graph.codecs += [key, value]
         make = partial(kind, topic=topic, key=key, value=value)
-        self._node.outputs.append(Node(self._graph.name(f"to {topic}"), make, target=topic))
+        self._node.outputs.append(GraphNode(self._graph.name(f"to {topic}"), make, target=topic))
 
 
-def read_topic(graph: Graph, given: Input) -> "Stream[Any, Any]":
+def read_topic(graph: Graph, given: InputTopic) -> "Stream[Any, Any]":
     """Return a stream of all records in a topic."""
     make = partial(SourceStep, given=given, is_passage=given.topic in graph.passages)
-    source = Source(graph.name(f"stream {given.topic}"), make, topic=given.topic)
+    source = SourceNode(graph.name(f"stream {given.topic}"), make, topic=given.topic)
     graph.sources.append(source)
     graph.disorder_ms = max(graph.disorder_ms, given.disorder_ms)
     graph.codecs += [given.key, given.value]
-    return stream_of(graph, source, Types(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value")))
+    return stream_of(
+        graph, source, StreamTypes(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value"))
+    )
 
 
 def _drop(value: Any) -> None:
     return None
 
 
-def stream_of(graph: Graph, node: Node, types: Types) -> "Stream[Any, Any]":
+def stream_of(graph: Graph, node: GraphNode, types: StreamTypes) -> "Stream[Any, Any]":
     """Return the stream behind a step."""
     from .stream import Stream  # which is built on this module
 

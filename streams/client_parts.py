@@ -8,8 +8,9 @@ from functools import partial
 
 from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction
 from ottla.client.group.positions import is_at_end
+from ottla.client.records import TopicPartitionKey
 
-from .rows import Batch, Place, Rows, batches_of
+from .rows import InputBatch, Rows, batches_of
 from .state.changelog import ClusterChangelogs
 from .topic_codecs import TopicCodec, learn
 
@@ -24,32 +25,32 @@ class GroupInputs:
     def __init__(self, consumer: GroupConsumer[bytes, bytes], codecs: Sequence[TopicCodec] = ()) -> None:
         self._consumer = consumer
         self._codecs = codecs
-        self._read: Batch | None = None  # its schemas are not known yet
+        self._read: InputBatch | None = None  # its schemas are not known yet
         self._columns = consumer.columns(RECORDS_AT_ONCE)
 
-    async def read(self) -> Sequence[Batch]:
+    async def read(self) -> Sequence[InputBatch]:
         """See Inputs.read."""
         if self._read is None:
-            self._read = Batch._make(await anext(self._columns))
+            self._read = InputBatch._make(await anext(self._columns))
         await learn(self._codecs, (self._read,))
         batch, self._read = self._read, None
         return (batch,)
 
-    def is_at_end(self, place: Place) -> bool:
+    def is_at_end(self, place: TopicPartitionKey) -> bool:
         """See Ledger.is_at_end."""
         return is_at_end(self._consumer, *place)
 
-    def pause(self, place: Place) -> None:
+    def pause(self, place: TopicPartitionKey) -> None:
         """See Inputs.pause."""
         if place in self._consumer.assignment:
             self._consumer.pause(place)
 
-    def resume(self, place: Place) -> None:
+    def resume(self, place: TopicPartitionKey) -> None:
         """See Inputs.resume."""
         if place in self._consumer.assignment:
             self._consumer.resume(place)
 
-    async def commit(self, offsets: Mapping[Place, int]) -> None:
+    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
         """See Inputs.commit."""
         await self._consumer.commit(offsets)
 
@@ -95,7 +96,7 @@ class ProducerOutputs:
         del self._sent[: len(sent)]
 
 
-class TransactionOutputs(ProducerOutputs):
+class ClusterTransactionOutputs(ProducerOutputs):
     """Sends records in a transaction, which also commits how far a worker has read."""
 
     def __init__(self, transaction: Transaction[bytes, bytes]) -> None:
@@ -103,7 +104,7 @@ class TransactionOutputs(ProducerOutputs):
         self.consumed_up_to = transaction.consumed_up_to
 
 
-class TransactionLedger(GroupInputs):
+class ClusterTransactionalIO(GroupInputs):
     """Reads with a member of the group, whose positions are committed in transactions."""
 
     def __init__(
@@ -121,17 +122,17 @@ class TransactionLedger(GroupInputs):
         self.changelogs = ClusterChangelogs(client)
 
     @asynccontextmanager
-    async def begin(self) -> AsyncIterator[TransactionOutputs]:
+    async def begin(self) -> AsyncIterator[ClusterTransactionOutputs]:
         """See Ledger.begin."""
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
         async with transaction as opened:
-            yield TransactionOutputs(opened)
+            yield ClusterTransactionOutputs(opened)
 
     async def partitions(self) -> Mapping[str, int]:
         """See Ledger.partitions."""
         return await self._partitions()
 
-    async def follow(self, topic: str) -> AsyncIterator[Sequence[Batch]]:
+    async def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
         """See Ledger.follow."""
         async with self._client.consumer(topic) as consumer:
             present: list[ConsumerRecord[bytes, bytes]] = []
@@ -145,7 +146,7 @@ class TransactionLedger(GroupInputs):
             async for records in consumer.batches(RECORDS_AT_ONCE, max_wait=0):
                 yield await self._learnt(records)
 
-    async def _learnt(self, records: Sequence[ConsumerRecord[bytes, bytes]]) -> Sequence[Batch]:
+    async def _learnt(self, records: Sequence[ConsumerRecord[bytes, bytes]]) -> Sequence[InputBatch]:
         batches = batches_of(records)
         await learn(self._codecs, batches)
         return batches

@@ -8,14 +8,15 @@ from functools import partial
 from typing import Protocol
 
 from ottla.client import OttlaError
+from ottla.client.records import TopicPartitionKey
 
 from .app import App
 from .outputs import Outputs
-from .pace import Pace
-from .rows import Batch, Place
+from .pace import BatchSizer
+from .rows import InputBatch
 from .steps.counts import Counts
-from .steps.failures import Failures
-from .steps.step import TaskParts
+from .steps.failures import FailureHandler
+from .steps.step import TaskContext
 from .task import Task
 
 log = logging.getLogger("ottla.streams")
@@ -33,16 +34,16 @@ def wall_clock_ms() -> int:
 class Inputs(Protocol):
     """The source of a worker's records."""
 
-    async def read(self) -> Sequence[Batch]:
+    async def read(self) -> Sequence[InputBatch]:
         """Return the next records, with one batch for each partition. Waits for at least one."""
 
-    def pause(self, place: Place) -> None:
+    def pause(self, place: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
 
-    def resume(self, place: Place) -> None:
+    def resume(self, place: TopicPartitionKey) -> None:
         """Undo ``pause``."""
 
-    async def commit(self, offsets: Mapping[Place, int]) -> None:
+    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
         """Store where the application goes on reading. Raises OttlaError."""
 
 
@@ -64,10 +65,10 @@ class Engine:
         self._inputs = inputs
         self._outputs = outputs
         self._is_test = is_test
-        self.tasks: dict[Place, Task] = {}
+        self.tasks: dict[TopicPartitionKey, Task] = {}
         self.counts: dict[str, Counts] = {}
-        self._paused: set[Place] = set()
-        self._pace = Pace(asyncio.get_running_loop().time)
+        self._paused: set[TopicPartitionKey] = set()
+        self._pace = BatchSizer(asyncio.get_running_loop().time)
         self._committing = asyncio.Lock()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._is_ending = False
@@ -106,7 +107,7 @@ class Engine:
             for batch in await self._inputs.read():
                 await self._feed(batch)
 
-    async def _feed(self, batch: Batch) -> None:
+    async def _feed(self, batch: InputBatch) -> None:
         place = batch.place
         task = self.tasks.get(place)
         if task is None:
@@ -124,14 +125,14 @@ class Engine:
             await self._outputs.room()
             await asyncio.sleep(0)  # let asynchronous functions, commits and heartbeats run
 
-    def _begin(self, place: Place) -> Task:
+    def _begin(self, place: TopicPartitionKey) -> Task:
         app = self._app
-        failures = Failures(self._outputs, app.dead_letters, self.counts, app.limits)
-        parts = TaskParts(self._outputs, failures, app.on_error, partial(self._moved, place), self.counts)
+        failures = FailureHandler(self._outputs, app.dead_letters, self.counts, app.limits)
+        parts = TaskContext(self._outputs, failures, app.on_error, partial(self._moved, place), self.counts)
         parts.is_test, parts.now_ms, parts.limits = self._is_test, app.limits.now_ms, app.limits
         return Task(app.graph, place[0], parts)
 
-    def _moved(self, place: Place) -> None:
+    def _moved(self, place: TopicPartitionKey) -> None:
         self.moved.set()
         task = self.tasks.get(place)
         if task is None:
@@ -147,7 +148,7 @@ class Engine:
             await asyncio.sleep(COMMIT_S)
             await self.commit(list(self.tasks))
 
-    async def commit(self, places: Collection[Place]) -> None:
+    async def commit(self, places: Collection[TopicPartitionKey]) -> None:
         """Store the positions of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
         async with self._committing:
             positions = {place: task.position for place in places if (task := self.tasks.get(place)) is not None}
@@ -171,7 +172,7 @@ class Engine:
                 if (task := self.tasks.get(place)) is not None:
                     task.committed = position
 
-    async def give_up(self, places: Collection[Place]) -> None:
+    async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
         """Finish and commit the tasks of these partitions, because others get them or the worker stops."""
         tasks = [self.tasks[place] for place in places if place in self.tasks]
         try:
@@ -186,7 +187,7 @@ class Engine:
         finally:
             self.lose(places)
 
-    def lose(self, places: Collection[Place]) -> None:
+    def lose(self, places: Collection[TopicPartitionKey]) -> None:
         """Drop the tasks of these partitions, because others may already have them."""
         for place in places:
             self._paused.discard(place)

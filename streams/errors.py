@@ -6,11 +6,11 @@ from typing import NamedTuple
 from ottla.client import ConfigError, OttlaError
 from ottla.client.durations import Duration, seconds_of
 
-from .rows import Origin
+from .rows import InputRecordOrigin
 
 ACTIONS = ("stop", "skip", "dead_letter")
 
-OnError = str | Callable[[Exception, Origin], str]
+OnError = str | Callable[[Exception, InputRecordOrigin], str]
 """One of ACTIONS, or a function that chooses one for an error and the input record behind it."""
 
 
@@ -22,7 +22,7 @@ class StepFailed(OttlaError):
 
     code = "OTTLA-STEP-FAILED"
 
-    def __init__(self, step: str, record: Origin, error: Exception) -> None:
+    def __init__(self, step: str, record: InputRecordOrigin, error: Exception) -> None:
         super().__init__(
             f"{step} failed for the record {record.topic}-{record.partition} at offset {record.offset}: "
             f"{type(error).__name__}: {error}".rstrip(".: ")

@@ -44,7 +44,7 @@ class IdlePolicy(NamedTuple):
     wall_clock: bool = True
 
 
-class Newest(NamedTuple):
+class MaxEventTime(NamedTuple):
     """The largest event time in a topic, and whether its record was live."""
 
     time_ms: int
@@ -58,11 +58,11 @@ class InputProgress:
     """
 
     def __init__(self) -> None:
-        self.newest: dict[str, Newest] = {}  # by input topic
+        self.newest: dict[str, MaxEventTime] = {}  # by input topic
         self.listeners: list[Callable[[], None]] = []
         self.warned: set[str] = set()  # the topics of which the log has said that windows stay open
 
-    def note(self, topic: str, newest: Newest) -> None:
+    def note(self, topic: str, newest: MaxEventTime) -> None:
         """Note the newest record of one partition."""
         self.newest[topic] = max(self.newest.get(topic, newest), newest)
 
@@ -97,7 +97,7 @@ class TimeContext(NamedTuple):
     disorder_ms: int = 0
 
 
-class PartitionTime:
+class PartitionWatermark:
     """The watermark of one partition of an input topic. ``saved`` keeps what must survive the worker under ``name``."""
 
     def __init__(
@@ -109,7 +109,7 @@ class PartitionTime:
         self._partners = context.partners.get(topic, ())
         self._saved = saved
         self._keys = f"newest of {name}", f"live of {name}", f"arrival of {name}"
-        self._newest = Newest(saved.get(self._keys[0], NEVER), bool(saved.get(self._keys[1])))
+        self._newest = MaxEventTime(saved.get(self._keys[0], NEVER), bool(saved.get(self._keys[1])))
         self._is_topic_live = saved.get(self._keys[1]) == 2
         self._history_ms = NEVER  # when the last record of history came
         self.time_ms = max(NEVER, self._newest.time_ms - disorder_ms)
@@ -117,7 +117,7 @@ class PartitionTime:
         self._is_new = True
         self._at_end_ms = now_ms - FAILOVER_MS  # when the partition was last seen at its end; later records came since
         if self._newest.time_ms != NEVER:
-            context.progress.note(topic, Newest(self._newest.time_ms, self._is_topic_live))
+            context.progress.note(topic, MaxEventTime(self._newest.time_ms, self._is_topic_live))
 
     def seen(self, times: Sequence[int], now_ms: int) -> tuple[list[int], int]:
         """Return the watermark at each of these further records, and how many of them are too far ahead to count."""
@@ -143,10 +143,10 @@ class PartitionTime:
         oldest_live_ms = (self._at_end_ms if self._newest.is_live else now_ms) - self._disorder_ms - MARGIN_MS
         if not self._is_topic_live and any(self._newest.time_ms < time < oldest_live_ms for time in times):
             self._history_ms = now_ms
-        self._newest = Newest(time_ms, time_ms >= oldest_live_ms)
+        self._newest = MaxEventTime(time_ms, time_ms >= oldest_live_ms)
         self._is_topic_live = self._newest.is_live and (self._is_topic_live or now_ms - self._history_ms > MARGIN_MS)
         self._saved.update(zip(self._keys[:2], (time_ms, self._newest.is_live + self._is_topic_live), strict=True))
-        self._context.progress.note(self._topic, Newest(time_ms, self._is_topic_live))
+        self._context.progress.note(self._topic, MaxEventTime(time_ms, self._is_topic_live))
 
     def seen_at_end(self, now_ms: int) -> None:
         """Note that all records of the partition are handled. The watermark moves on if it is idle."""

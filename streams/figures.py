@@ -9,7 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from .steps.counts import Counts
 
 
-class Measured(Protocol):
+class MetricSources(Protocol):
     """The objects from which the figures are read."""
 
     @property
@@ -17,10 +17,10 @@ class Measured(Protocol):
         """The counts of each step by its name."""
 
 
-class Figures:
+class StreamsMetrics:
     """Renders the page /metrics of one worker. ``lag`` returns the number of records that it has still to read."""
 
-    def __init__(self, app: str, measured: Measured, lag: Callable[[], int]) -> None:
+    def __init__(self, app: str, measured: MetricSources, lag: Callable[[], int]) -> None:
         self._app = app
         self._measured = measured
         self._lag = lag

@@ -14,7 +14,7 @@ from ottla.client.durations import Duration
 from ottla.client.serializers import codec_for
 
 from .durations import duration_ms
-from .joins.everywhere import WholeSpec
+from .joins.everywhere import GlobalTableSpec
 from .joins.views import VERSIONS
 from .names import check_name
 from .state.codecs import format_of
@@ -22,7 +22,7 @@ from .state.expiry import WRITE_TIMES, ExpiryStep
 from .state.grouped import Grouped
 from .state.store import StoreSpec
 from .steps.source import SourceStep
-from .steps.step import Step, TaskParts
+from .steps.step import Step, TaskContext
 
 PASSAGE = "-repartition"
 """Ends the name of a topic that brings records with new keys to the partition of their key."""
@@ -31,17 +31,17 @@ PENDING = "-pending"
 
 
 @dataclass(eq=False, slots=True)
-class Node:
+class GraphNode:
     """A step of the description. ``make`` creates the step for one task. ``target`` is the topic that it writes to."""
 
     name: str
-    make: Callable[[str, TaskParts], Step]
-    outputs: "list[Node]" = field(default_factory=list)
+    make: Callable[[str, TaskContext], Step]
+    outputs: "list[GraphNode]" = field(default_factory=list)
     target: str = ""
 
 
 @dataclass(eq=False, slots=True)
-class Source(Node):
+class SourceNode(GraphNode):
     """The first step of a stream: reads a topic."""
 
     topic: str = ""
@@ -58,18 +58,18 @@ class Graph:
 
     def __init__(self, app: str) -> None:
         self.app = app
-        self.sources: list[Source] = []
+        self.sources: list[SourceNode] = []
         self.passages: list[str] = []
         self.ordered: dict[str, StoreSpec] = {}
         self.stores: dict[str, StoreSpec] = {}
         self.changelogs: dict[str, str] = {}  # a topic whose records use a store, by the store's own topic
         self.formats: dict[str, tuple[str, ...]] = {}  # of the keys and values, by internal topic
         self.tables: set[str] = set()
-        self.whole: dict[str, WholeSpec] = {}
+        self.whole: dict[str, GlobalTableSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
         self.follows_time = False
         self.disorder_ms = 0  # the largest of all inputs
-        self._expiries: dict[str, Node] = {}  # the steps that delete expired entries, by store
+        self._expiries: dict[str, GraphNode] = {}  # the steps that delete expired entries, by store
         self._names: set[str] = set()
         self._joined: dict[str, str] = {}  # leads from each topic of a unit but one to another
 
@@ -122,7 +122,7 @@ class Graph:
             ttl_ms, times = duration_ms("ttl", ttl), f"{name}{WRITE_TIMES}"
             write_times = self.add_store(times, None, codec_for(int), keeps_times=True, meaning="write times")
             spec = spec._replace(ttl_ms=ttl_ms, write_times=write_times)
-            self._expiries[name] = Node(self.name(f"expiry of {name}"), partial(ExpiryStep, spec=spec))
+            self._expiries[name] = GraphNode(self.name(f"expiry of {name}"), partial(ExpiryStep, spec=spec))
             self.follows_time = True
         self.stores[name] = spec if result is None else spec._replace(result=result)
         return self.stores[name]
@@ -133,7 +133,7 @@ class Graph:
         if spec.ttl_ms:
             self.place_store(spec.write_times, topic)
 
-    def expire_behind(self, node: Node, specs: Iterable[StoreSpec]) -> None:
+    def expire_behind(self, node: GraphNode, specs: Iterable[StoreSpec]) -> None:
         """Note that a step uses these stores. An entry with a ttl is deleted once all such steps have passed it."""
         node.outputs += [self._expiries[name] for name in sorted({spec.name for spec in specs if spec.ttl_ms})]
 
@@ -151,7 +151,7 @@ class Graph:
             self.ordered[topic] = self.add_store(name, None, None, keeps_times=True, meaning="records that wait")
             self.place_store(self.ordered[topic], topic)
 
-    def order_before(self, node: Node) -> None:
+    def order_before(self, node: GraphNode) -> None:
         """Note that it matters in which order records reach a step."""
         for source in list(self.sources):
             if source.topic in self.passages and node in _behind(source):
@@ -237,15 +237,15 @@ class Graph:
         return {node.target for source in sources for node in _behind(source) if node.target} - set(self.passages)
 
     def steps_for(
-        self, unit: str, parts: TaskParts, only: str | None = None
+        self, unit: str, parts: TaskContext, only: str | None = None
     ) -> tuple[dict[str, list[SourceStep]], list[Step]]:
         """Create the steps of a unit for one task. Returns the first steps by topic, and all of them.
 
         With the name of a step as ``only``, records reach that step and those behind it, but no other branches.
         """
-        made: dict[Node, Step] = {}
+        made: dict[GraphNode, Step] = {}
 
-        def make(node: Node, is_free: bool = only is None) -> Step:
+        def make(node: GraphNode, is_free: bool = only is None) -> Step:
             if node not in made:
                 is_free = is_free or node.name == only
                 outputs = [output for output in node.outputs if is_free or _leads_to(output, only)]
@@ -270,18 +270,18 @@ class Graph:
         return "\n".join(_lines(self.sources, ""))
 
 
-def _behind(node: Node) -> Iterator[Node]:
+def _behind(node: GraphNode) -> Iterator[GraphNode]:
     """Yield a node and all that follow it."""
     yield node
     for output in node.outputs:
         yield from _behind(output)
 
 
-def _leads_to(node: Node, name: str | None) -> bool:
+def _leads_to(node: GraphNode, name: str | None) -> bool:
     return any(each.name == name for each in _behind(node))
 
 
-def _lines(nodes: Iterable[Node], indent: str) -> Iterator[str]:
+def _lines(nodes: Iterable[GraphNode], indent: str) -> Iterator[str]:
     for node in nodes:
         yield f"{indent}{node.name}"
         yield from _lines(node.outputs, indent + "  ")

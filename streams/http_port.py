@@ -12,12 +12,12 @@ from aiohttp.typedefs import Handler
 from ottla.client import ConfigError, OttlaError
 from ottla.client.cluster.worker_port import WorkerTls, serving, while_authorized
 
-from .figures import Figures
+from .figures import StreamsMetrics
 from .queries.problems import problems
 
 log = logging.getLogger("ottla.streams")
 
-Check = Callable[..., Awaitable[object]]
+AccessCheck = Callable[..., Awaitable[object]]
 """Takes the header ``authorization`` of a request, the IP address of its sender, and the keyword ``has_tls``."""
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 LAST_REQUESTS_S = 1.0
@@ -35,11 +35,11 @@ def parse_address(text: str) -> tuple[str, int]:
 @asynccontextmanager
 async def http_port(
     address: str,
-    figures: Figures,
+    figures: StreamsMetrics,
     routes: Sequence[web.RouteDef] = (),
     *,
     or_any: bool = False,
-    check: Check | None = None,
+    check: AccessCheck | None = None,
     tls: WorkerTls | None = None,
 ) -> AsyncIterator[str]:
     """Serve /metrics, /health/live and other routes, and return the port's address.

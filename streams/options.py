@@ -10,16 +10,16 @@ from ottla.client.durations import Duration, seconds_of
 
 from .errors import OnError, Retry, check_on_error
 from .steps.calls import CallStep
-from .steps.operations import Operation
+from .steps.operations import StepOperation
 from .steps.plain import PlainStep
-from .steps.step import Step, TaskParts
+from .steps.step import Step, TaskContext
 from .steps.threads import in_threads
 
 CONCURRENCY = 100
 CONCURRENCY_MAX = 10_000
 
 
-class Options(TypedDict, total=False):
+class StepOptions(TypedDict, total=False):
     """The options of every step with a function.
 
     * ``name``: for errors, metrics and dead letters. The default is the function's name.
@@ -37,7 +37,7 @@ class Options(TypedDict, total=False):
     retry: Retry
 
 
-def step_name(operation: Operation, function: Any, options: Options) -> str:
+def step_name(operation: StepOperation, function: Any, options: StepOptions) -> str:
     """Return the name of a step with this function."""
     given = options.get("name")
     if given is not None:
@@ -46,9 +46,9 @@ def step_name(operation: Operation, function: Any, options: Options) -> str:
     return operation.name if called == "<lambda>" else f"{operation.name} {called}"
 
 
-def step_maker(operation: Operation, function: Any, options: Options) -> Callable[[str, TaskParts], Step]:
+def step_maker(operation: StepOperation, function: Any, options: StepOptions) -> Callable[[str, TaskContext], Step]:
     """Return the function that creates the step for a task. Raises ConfigError."""
-    _check(operation.name, function, options, set(Options.__annotations__))
+    _check(operation.name, function, options, set(StepOptions.__annotations__))
     on_error, threads = options.get("on_error"), options.get("threads")
     waits = _waits(function)
     if waits and threads is not None:
@@ -76,7 +76,7 @@ def step_maker(operation: Operation, function: Any, options: Options) -> Callabl
     )
 
 
-def on_error_with_store(what: str, function: Any, options: Options) -> OnError | None:
+def on_error_with_store(what: str, function: Any, options: StepOptions) -> OnError | None:
     """Check the options of a step with a store, and return its ``on_error``. Raises ConfigError."""
     _check(what, function, options, {"name", "on_error"})
     if _waits(function):
@@ -84,7 +84,7 @@ def on_error_with_store(what: str, function: Any, options: Options) -> OnError |
     return options.get("on_error")
 
 
-def _check(what: str, function: Any, options: Options, known: set[str]) -> None:
+def _check(what: str, function: Any, options: StepOptions, known: set[str]) -> None:
     if unknown := set(options) - known:
         raise ConfigError(f"{what} has no option {min(unknown)}.", hint=f"It has {', '.join(sorted(known))}.")
     if not callable(function):

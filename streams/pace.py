@@ -7,7 +7,7 @@ TURN_S = 0.02
 RECORDS_MAX = 5_000
 
 
-class Pace:
+class BatchSizer:
     """Measures a task, and finds the number of records for its next turn. ``clock`` returns seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:

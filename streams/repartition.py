@@ -27,7 +27,7 @@ IDLE = 1 << 62
 """The watermark with which older releases let the next task follow its own clock. It tells nothing of the input."""
 
 
-class Mark(NamedTuple):
+class WatermarkRecord(NamedTuple):
     """The progress of one channel at ``now_ms`` by the wall clock.
 
     It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock.
@@ -47,12 +47,12 @@ class Mark(NamedTuple):
         return ((MARK, f"{self.channel} {self.time_ms}".encode()), (STATE, MARK_STATE.pack(*self[2:])))
 
 
-def read_mark(headers: Headers) -> Mark:
+def read_mark(headers: Headers) -> WatermarkRecord:
     """Return the mark in headers that begin with MARK. Those of older releases have no state."""
     channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
     state = dict(headers).get(STATE)
     fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)
-    return Mark(channel, known_watermark(int(time)), *fields)
+    return WatermarkRecord(channel, known_watermark(int(time)), *fields)
 
 
 def known_watermark(time_ms: int) -> int:

@@ -7,6 +7,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from ottla.client import ConsumerRecord
 from ottla.client.durations import Duration
+from ottla.client.records import TopicPartitionKey
 
 from .durations import duration_or_zero_ms
 
@@ -14,9 +15,8 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 Headers = tuple[tuple[str, bytes | None], ...]
-Origin = ConsumerRecord[bytes, bytes]
-Place = tuple[str, int]
-"""A topic and a partition."""
+InputRecordOrigin = ConsumerRecord[bytes, bytes]
+
 START, END = "ottla.streams.start", "ottla.streams.end"
 """The headers with the bounds of a result's window: milliseconds since 1970, as decimal text."""
 
@@ -72,7 +72,7 @@ class Timer(NamedTuple):
     wall: bool
 
 
-class Batch(NamedTuple):
+class InputBatch(NamedTuple):
     """Records of one partition as they were read, in columns of equal length."""
 
     topic: str
@@ -84,25 +84,25 @@ class Batch(NamedTuple):
     headers: Sequence[Headers]
 
     @property
-    def place(self) -> Place:
+    def place(self) -> TopicPartitionKey:
         """The partition of the records."""
         return self.topic, self.partition
 
-    def part(self, begin: int, end: int | None = None) -> "Batch":
+    def part(self, begin: int, end: int | None = None) -> "InputBatch":
         """Return the records from one index to another."""
-        return Batch._make((self.topic, self.partition, *(column[begin:end] for column in self[2:])))
+        return InputBatch._make((self.topic, self.partition, *(column[begin:end] for column in self[2:])))
 
-    def split(self, count: int) -> "tuple[Batch, Batch]":
+    def split(self, count: int) -> "tuple[InputBatch, InputBatch]":
         """Return the first ``count`` records, and the others."""
         first = self if len(self.offsets) <= count else self.part(0, count)
         return first, self.part(count)
 
-    def record(self, index: int) -> Origin:
+    def record(self, index: int) -> InputRecordOrigin:
         """Return one record."""
         return ConsumerRecord._make((self.topic, self.partition, *(column[index] for column in self[2:])))
 
 
-class TimedBatch(Batch):
+class TimedBatch(InputBatch):
     """A batch with the progress of event time at each record.
 
     ``watermarks`` are those of the task's input, with which steps get the records. ``own`` has the watermark of the
@@ -115,14 +115,16 @@ class TimedBatch(Batch):
     written: Sequence[int]
 
     @classmethod
-    def of(cls, batch: Batch, watermarks: Sequence[int], own: Sequence[int], written: Sequence[int]) -> "TimedBatch":
+    def of(
+        cls, batch: InputBatch, watermarks: Sequence[int], own: Sequence[int], written: Sequence[int]
+    ) -> "TimedBatch":
         """Return a batch with these further columns."""
         made = cls._make(batch)
         made.watermarks, made.own, made.written = watermarks, own, written
         return made
 
     def part(self, begin: int, end: int | None = None) -> "TimedBatch":
-        """See Batch.part."""
+        """See InputBatch.part."""
         more = (column[begin:end] for column in (self.watermarks, self.own, self.written))
         return TimedBatch.of(super().part(begin, end), *more)
 
@@ -139,7 +141,7 @@ class Rows(NamedTuple):
     times: Sequence[int]
     headers: Sequence[Headers]
     indices: Sequence[int]
-    batch: Batch
+    batch: InputBatch
 
     def only(self, kept: Sequence[bool]) -> "Rows":
         """Return the rows for which ``kept`` is true."""
@@ -161,7 +163,7 @@ class Rows(NamedTuple):
             kept[place] = False
         return self.only(kept)
 
-    def origin(self, place: int) -> Origin:
+    def origin(self, place: int) -> InputRecordOrigin:
         """Return the input record from which a row was made."""
         return self.batch.record(self.indices[place])
 
@@ -175,15 +177,15 @@ class Rows(NamedTuple):
         ]
 
 
-def batches_of(records: Iterable[Origin]) -> list[Batch]:
+def batches_of(records: Iterable[InputRecordOrigin]) -> list[InputBatch]:
     """Return fetched records as one batch for each partition."""
-    found: defaultdict[Place, list[Origin]] = defaultdict(list)
+    found: defaultdict[TopicPartitionKey, list[InputRecordOrigin]] = defaultdict(list)
     for record in records:
         found[record.topic, record.partition].append(record)
-    return [Batch(*place, *list(zip(*some, strict=True))[2:]) for place, some in found.items()]
+    return [InputBatch(*place, *list(zip(*some, strict=True))[2:]) for place, some in found.items()]
 
 
-def rows_of(batch: Batch) -> Rows:
+def rows_of(batch: InputBatch) -> Rows:
     """Return fetched records as rows."""
     return Rows(batch.keys, batch.values, batch.times, batch.headers, range(len(batch.offsets)), batch)
 
@@ -195,5 +197,5 @@ def made_rows(
 
     If a later step fails for one of them, the error names ``source`` instead of a topic.
     """
-    batch = Batch(source, -1, [-1] * len(keys), times, keys, values, headers)
+    batch = InputBatch(source, -1, [-1] * len(keys), times, keys, values, headers)
     return Rows(keys, values, times, headers, range(len(keys)), batch)

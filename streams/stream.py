@@ -8,24 +8,24 @@ from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
 
 from .aggregates import Aggregate, calculating
-from .building import UNKNOWN, Building, Types, inferred
+from .building import UNKNOWN, StreamBuilder, StreamTypes, inferred
 from .durations import duration_ms
 from .errors import OnError
-from .graph import Node
+from .graph import GraphNode
 from .joins.description import JoinOptions, join
 from .joins.table import Table, keep_table
 from .names import check_name
-from .options import Options, on_error_with_store, step_name
+from .options import StepOptions, on_error_with_store, step_name
 from .state.codecs import store_codec
 from .state.folds import Fold, aggregating, counting, reducing
 from .state.steps import FoldStep, ProcessStep
 from .state.store import StoreSpec
-from .state.timers import TIMERS, ShownTimers, TimedProcess, timer_codecs
-from .steps.operations import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, Function
+from .state.timers import TIMERS, TimedProcess, TimerView, timer_codecs
+from .steps.operations import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, UserFunction
 from .steps.step import Junction
 from .topic_codecs import TopicKind, codec_of_topic
 from .windows.description import Windowed, with_one_key
-from .windows.kinds import Kind
+from .windows.kinds import WindowKind
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -40,33 +40,33 @@ class StoreOf(NamedTuple, Generic[K, V]):
     spec: StoreSpec
 
 
-class Stream(Building, Generic[K, V]):
+class Stream(StreamBuilder, Generic[K, V]):
     """Records on their way from an input topic. Each method describes a next step, and returns its results.
 
     Functions get the value, and may be asynchronous. The order of the records always stays.
     """
 
     @overload
-    def map(self, function: Callable[[V], Awaitable[W]], **options: Unpack[Options]) -> "Stream[K, W]": ...
+    def map(self, function: Callable[[V], Awaitable[W]], **options: Unpack[StepOptions]) -> "Stream[K, W]": ...
 
     @overload
-    def map(self, function: Callable[[V], W], **options: Unpack[Options]) -> "Stream[K, W]": ...
+    def map(self, function: Callable[[V], W], **options: Unpack[StepOptions]) -> "Stream[K, W]": ...
 
-    def map(self, function: Function, **options: Unpack[Options]) -> "Stream[K, Any]":
+    def map(self, function: UserFunction, **options: Unpack[StepOptions]) -> "Stream[K, Any]":
         """Replace each value by the function's result."""
         return self._then(MAP, function, options, self._types._replace(value=UNKNOWN))
 
     def flat_map(
-        self, function: Callable[[V], Iterable[W] | Awaitable[Iterable[W]]], **options: Unpack[Options]
+        self, function: Callable[[V], Iterable[W] | Awaitable[Iterable[W]]], **options: Unpack[StepOptions]
     ) -> "Stream[K, W]":
         """Replace each value by all results that the function returns or yields, perhaps none."""
         return self._then(FLAT_MAP, function, options, self._types._replace(value=UNKNOWN))
 
-    def filter(self, function: Callable[[V], Any], **options: Unpack[Options]) -> "Stream[K, V]":
+    def filter(self, function: Callable[[V], Any], **options: Unpack[StepOptions]) -> "Stream[K, V]":
         """Keep the records for which the function returns something true."""
         return self._then(FILTER, function, options, self._types)
 
-    def for_each(self, function: Callable[[V], Any], **options: Unpack[Options]) -> "Stream[K, V]":
+    def for_each(self, function: Callable[[V], Any], **options: Unpack[StepOptions]) -> "Stream[K, V]":
         """Call the function for each value, and go on with the same records."""
         return self._then(FOR_EACH, function, options, self._types)
 
@@ -76,7 +76,7 @@ class Stream(Building, Generic[K, V]):
         *,
         key: type[L] | Codec[L] | None = None,
         value: type[V] | Codec[V] | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> "Stream[L, V]":
         """Replace each key by the function's result.
 
@@ -85,7 +85,7 @@ class Stream(Building, Generic[K, V]):
         """
         keys = UNKNOWN if key is None else store_codec(key, "key")
         values = self._types.value if value is None else store_codec(value)
-        return self._then(KEY_BY, function, options, Types(None, keys, values))
+        return self._then(KEY_BY, function, options, StreamTypes(None, keys, values))
 
     def repartition(self) -> "Stream[K, V]":
         """Keep the keys, but send the records through a repartition topic before the next store, as after ``key_by``.
@@ -99,7 +99,7 @@ class Stream(Building, Generic[K, V]):
         function: Callable[..., Iterable[Any] | None],
         *stores: StoreOf[Any, Any],
         on_time: Callable[..., Iterable[Any] | None] | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> "Stream[Any, Any]":
         """Call the function with each whole record, and go on with all that it yields or returns.
 
@@ -111,7 +111,7 @@ class Stream(Building, Generic[K, V]):
         if on_time is not None and not stores:
             raise ConfigError("on_time needs a store.", hint="Describe one with app.store.")
         if not stores:
-            return self._then(PROCESS, function, options, Types())
+            return self._then(PROCESS, function, options, StreamTypes())
         for store in stores:
             if not isinstance(store, StoreOf):
                 raise ConfigError(f"{store!r:.100} is not a store.", hint="Describe it with app.store.")
@@ -120,10 +120,10 @@ class Stream(Building, Generic[K, V]):
         name = step_name(PROCESS, function, options)
         if on_time is None:
             make = partial(ProcessStep, function=function, specs=specs, on_error=on_error)
-            return self._placed(specs)._with(name, make, Types(), specs)
+            return self._placed(specs)._with(name, make, StreamTypes(), specs)
         on_error_with_store("on_time", on_time, options)
         contents = self._codecs(f"{specs[0].name}{TIMERS}")
-        shown = ShownTimers(self._types.key)
+        shown = TimerView(self._types.key)
         timers = self._graph.add_store(
             f"{specs[0].name}{TIMERS}",
             *timer_codecs(*contents),
@@ -135,7 +135,7 @@ class Stream(Building, Generic[K, V]):
         self._graph.follows_time = True
         placed = self._placed((*specs, timers))
         timed = partial(TimedProcess, function=function, on_time=on_time, specs=specs, timers=timers, on_error=on_error)
-        return placed._with(name, timed, Types(), specs)
+        return placed._with(name, timed, StreamTypes(), specs)
 
     @overload
     def join(
@@ -155,7 +155,7 @@ class Stream(Building, Generic[K, V]):
         function: Callable[[V, U], W],
         *,
         within: Duration | None = None,
-        window: Kind | None = None,
+        window: WindowKind | None = None,
         grace: Duration = 0,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -190,7 +190,7 @@ class Stream(Building, Generic[K, V]):
         function: Callable[[V, U | None], W],
         *,
         within: Duration | None = None,
-        window: Kind | None = None,
+        window: WindowKind | None = None,
         grace: Duration = 0,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -209,7 +209,7 @@ class Stream(Building, Generic[K, V]):
         function: Callable[[V | None, U | None], W],
         *,
         within: Duration | None = None,
-        window: Kind | None = None,
+        window: WindowKind | None = None,
         grace: Duration = 0,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -238,7 +238,9 @@ class Stream(Building, Generic[K, V]):
 
     def merge(self, *others: "Stream[K, V]") -> "Stream[K, V]":
         """Return one stream with the records of this one and the others."""
-        merged = Stream[K, V](self._graph, Node(self._graph.name("merge"), Junction), self._types._replace(topic=None))
+        merged = Stream[K, V](
+            self._graph, GraphNode(self._graph.name("merge"), Junction), self._types._replace(topic=None)
+        )
         for stream in (self, *others):
             if not isinstance(stream, Stream) or stream._graph is not self._graph:
                 raise ConfigError(f"{stream!r:.100} is not a stream of this application.")
@@ -258,7 +260,7 @@ class Stream(Building, Generic[K, V]):
 
     # --- state -------------------------------------------------------------------------------------------------------
 
-    def count(self, store: str, *, ttl: Duration | None = None, **options: Unpack[Options]) -> "Stream[K, int]":
+    def count(self, store: str, *, ttl: Duration | None = None, **options: Unpack[StepOptions]) -> "Stream[K, int]":
         """Count the records of each key in ``store``, and go on with the new counts.
 
         With ``ttl``, a key begins anew after so long without a record, in event time. See App.store.
@@ -272,7 +274,7 @@ class Stream(Building, Generic[K, V]):
         *,
         value: type[V] | Codec[V],
         ttl: Duration | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> "Stream[K, V]":
         """Combine all values of each key: ``function`` gets the result so far and the next value.
 
@@ -289,7 +291,7 @@ class Stream(Building, Generic[K, V]):
         *,
         value: type[W] | Codec[W] | None = None,
         ttl: Duration | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> "Stream[K, W]":
         """Combine all values of each key, beginning with ``initial()``.
 
@@ -307,11 +309,11 @@ class Stream(Building, Generic[K, V]):
         ttl = None if isinstance(given.get("ttl"), Aggregate) else given.pop("ttl", None)
         return self._folded(store, calculating(given), {}, ttl)
 
-    def window(self, kind: Kind) -> Windowed[K, V]:
+    def window(self, kind: WindowKind) -> Windowed[K, V]:
         """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``."""
         return Windowed(self, kind)
 
-    def window_all(self, kind: Kind, *, value: type[V] | Codec[V] | None = None) -> Windowed[str, V]:
+    def window_all(self, kind: WindowKind, *, value: type[V] | Codec[V] | None = None) -> Windowed[str, V]:
         """Collect the records of all keys in windows, in one task. Results and queries have the key "all".
 
         ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
@@ -319,7 +321,7 @@ class Stream(Building, Generic[K, V]):
         return Windowed(with_one_key(self, self._types.value if value is None else store_codec(value)), kind)
 
     def _folded(
-        self, name: str, fold: Fold, options: Options, ttl: Duration | None, *, without_values: bool = False
+        self, name: str, fold: Fold, options: StepOptions, ttl: Duration | None, *, without_values: bool = False
     ) -> "Stream[K, Any]":
         on_error = on_error_with_store("a step with a store", fold.add, options)
         spec = self._graph.add_store(

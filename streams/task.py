@@ -4,10 +4,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
 from .graph import Graph
-from .rows import Batch, rows_of
+from .rows import InputBatch, rows_of
 from .steps.calls import CallStep
 from .steps.send import SendStep
-from .steps.step import Step, TaskParts
+from .steps.step import Step, TaskContext
 
 
 class Task:
@@ -17,7 +17,7 @@ class Task:
     the order depend on the size of the batch, so such a topic is fed one record at a time.
     """
 
-    def __init__(self, graph: Graph, unit: str, parts: TaskParts, only: str | None = None) -> None:
+    def __init__(self, graph: Graph, unit: str, parts: TaskContext, only: str | None = None) -> None:
         self.graph = graph
         self._entries, self._steps = graph.steps_for(unit, parts, only)
         self.failures = parts.failures
@@ -38,7 +38,7 @@ class Task:
         for step in self._steps:
             step.outputs = tuple(new if output.name == name else output for output in step.outputs)
 
-    def feed(self, batch: Batch) -> None:
+    def feed(self, batch: InputBatch) -> None:
         """Handle records of one partition, in order."""
         if not batch.offsets:
             return
@@ -57,7 +57,7 @@ class Task:
         """Return whether the event times of a topic come from its values."""
         return any(step.given.time is not None for step in self._entries[topic])
 
-    def event_times(self, batch: Batch) -> Sequence[int]:
+    def event_times(self, batch: InputBatch) -> Sequence[int]:
         """Return the event times of records that are not fed yet."""
         timed = (step for step in self._entries[batch.topic] if step.given.time is not None)
         return next((step.event_times(batch) for step in timed), batch.times)

@@ -23,16 +23,16 @@ from ottla.client import ConfigError, RequestFailed
 from ottla.client.durations import Duration, seconds_of
 
 from .app import App
-from .queries.asking import Moment, moment_ms
-from .rows import Headers, Origin, Record, made_rows
-from .simulation.group import Group
-from .simulation.memory import DEFAULTS, Topics
+from .queries.asking import QueryTime, moment_ms
+from .rows import Headers, InputRecordOrigin, Record, made_rows
+from .simulation.group import SimulatedGroup
+from .simulation.memory import DEFAULTS, MemoryTopics
 from .simulation.virtual_time import VirtualLoop
 from .state.storage import Storages, in_memory
 from .state.timers import WaitingTimer
 from .steps.send import encode
 from .topic_codecs import codec_of_topic, without_schema
-from .windows.ports import Result
+from .windows.ports import WindowResult
 
 log = logging.getLogger("ottla.streams")
 
@@ -69,7 +69,7 @@ class World:
         seed: int = 0,
         workers: int = 1,
         batch: int = 100,
-        start: Moment | None = None,
+        start: QueryTime | None = None,
         topics: Mapping[str, Mapping[str, object]] | None = None,
         storages: Storages = in_memory,
     ) -> None:
@@ -81,8 +81,8 @@ class World:
         self._app = app
         self._loop = VirtualLoop()
         latency_s = LATENCY_S if workers > 1 else 0.0
-        self._topics = Topics(partitions, random.Random(seed), lambda: self.now_ms, batch, latency_s)
-        self._group = Group(self._topics, workers, storages, configs)
+        self._topics = MemoryTopics(partitions, random.Random(seed), lambda: self.now_ms, batch, latency_s)
+        self._group = SimulatedGroup(self._topics, workers, storages, configs)
         self._is_future_allowed = start is None and topics is None
         self._has_warned = False
         self._read: dict[str, int] = {}
@@ -195,8 +195,14 @@ class World:
         return self._query(self._group.items(store))
 
     def windows(
-        self, store: str, key: Any, *, at: Moment | None = None, begin: Moment | None = None, end: Moment | None = None
-    ) -> Sequence[Result]:
+        self,
+        store: str,
+        key: Any,
+        *,
+        at: QueryTime | None = None,
+        begin: QueryTime | None = None,
+        end: QueryTime | None = None,
+    ) -> Sequence[WindowResult]:
         """Return the windows of a key. See ``App.windows``."""
         return self._query(self._group.queries.windows(store, key, at=at, begin=begin, end=end))
 
@@ -206,7 +212,7 @@ class World:
 
     # --- the workers -------------------------------------------------------------------------------------------------
 
-    def _plain(self, record: Origin, key: Any = None, value: Any = None) -> tuple[Any, Any]:
+    def _plain(self, record: InputRecordOrigin, key: Any = None, value: Any = None) -> tuple[Any, Any]:
         written = self._topics.kinds.get((record.topic, record.partition, record.offset), (bytes, bytes))
         return _decoded(record.key, key or written[0]), _decoded(record.value, value or written[1])
 

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from ottla.client import Client, Codec
 from ottla.client.serializers import ClusterCodec, NeedsCluster, codec_for
 
-from .rows import Batch
+from .rows import InputBatch
 from .state.codecs import exact
 
 T = TypeVar("T")
@@ -71,7 +71,7 @@ def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCod
     return found
 
 
-async def learn(codecs: Iterable[TopicCodec], batches: Iterable[Batch]) -> None:
+async def learn(codecs: Iterable[TopicCodec], batches: Iterable[InputBatch]) -> None:
     """Ask for the schemas of what was read. Raises OttlaError."""
     for batch in batches:
         for codec in codecs:

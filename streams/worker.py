@@ -10,36 +10,36 @@ from pathlib import Path
 from aiohttp import ClientSession, web
 
 from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, connect
-from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.visitors import HttpAuthenticator
 from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
+from ottla.client.records import TopicPartitionKey
 
 from .app import App
-from .assignor import TaskAssignor, Told
-from .client_parts import GroupInputs, ProducerOutputs, TransactionLedger
+from .assignor import TaskAssignor, WorkerSubscription
+from .client_parts import ClusterTransactionalIO, GroupInputs, ProducerOutputs
 from .engine import Engine, wall_clock_ms
-from .figures import Figures
+from .figures import StreamsMetrics
 from .heartbeats import kept_alive
 from .http_port import http_port, parse_address
-from .queries.answers import Answers
+from .queries.answers import QueryService
 from .queries.events import Events
 from .queries.others import OtherWorkers
 from .queries.routes import store_routes
 from .roster.announcing import Announcer
 from .roster.describing import Description
 from .roster.programs import program_of, until_no_older_format
-from .roster.reading import Roster
-from .rows import Place
+from .roster.reading import WorkerRegistry
 from .schedules import run_beside, run_together
 from .state.copying import copy_route
 from .state.directory import copies, store_files
-from .state.engine import StateEngine
+from .state.engine import TransactionalEngine
 from .state.identity import DEFAULT_DIRECTORY, worker_identity
 from .state.internal_topics import PartitionWatch, create_internal_topics, trim_forever
-from .state.on_disk import Memory
+from .state.on_disk import StoreCache
 from .state.standbys import Standbys
 from .state.storage import Storages, in_memory
 from .state.task_file import TaskFile
-from .steps.topic_limits import Limits, TopicLimits, follow_limits, is_refused_record, read_limits
+from .steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
 from .topic_codecs import opened as opened_codecs
 from .upkeep.checks import NO_INPUT, check_start, trimmed_hint
 
@@ -50,7 +50,7 @@ SESSION_S = 10.0
 """If a worker dies, others go on with its tasks after this time."""
 
 
-class Worker:
+class ApplicationWorker:
     """Runs one worker of an application until it is cancelled or a step fails.
 
     ``http`` is the address of its port for metrics, or None. By default it is DEFAULT_HTTP, or any port if that is
@@ -77,14 +77,14 @@ class Worker:
         self._identity = identity
         self._name = identity or f"{app.name}-{uuid.uuid4().hex}"
         self._stores: Path | None = None  # the directory of their files, if there are any
-        self._roster = Roster()
+        self._roster = WorkerRegistry()
         self._program = program_of(app.graph)
         self._others: OtherWorkers | None = None
         self._announcer: Announcer | None = None
         self._standbys: Standbys | None = None
         self._watch: PartitionWatch | None = None
-        self._first_limits: Mapping[str, Limits] = {}  # as they were when the engine started
-        self.engine: Engine | StateEngine | None = None
+        self._first_limits: Mapping[str, RecordLimits] = {}  # as they were when the engine started
+        self.engine: Engine | TransactionalEngine | None = None
         self.address: str | None = None  # of the open port
 
     async def run(self) -> None:
@@ -133,7 +133,7 @@ class Worker:
             run_beside(follow_limits(client, app.limits), opened)
             if app.graph.stores:
                 run_beside(self._roster.follow(client, app.name), opened)
-            visitors = Visitors(client.cluster)
+            visitors = HttpAuthenticator(client.cluster)
             session = await opened.enter_async_context(ClientSession())
             tls = WorkerTls(visitors, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
             self._others = OtherWorkers(self._roster, session, visitors.headers, tls)
@@ -169,7 +169,7 @@ class Worker:
         client: Client,
         consumer: GroupConsumer[bytes, bytes],
         partitions: Mapping[str, int],
-        visitors: Visitors,
+        visitors: HttpAuthenticator,
         tls: WorkerTls,
         opened: AsyncExitStack,
     ) -> None:
@@ -177,11 +177,11 @@ class Worker:
         app, engine = self._app, self.engine
         assert engine is not None
         routes: Sequence[web.RouteDef] = ()
-        if isinstance(engine, StateEngine) and app.graph.stores:
+        if isinstance(engine, TransactionalEngine) and app.graph.stores:
             answers = self._make_answers(engine, partitions, opened)
             routes = [*store_routes(answers, Events(client)), copy_route(self._file)]
         if self._http is not None:
-            figures = Figures(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
+            figures = StreamsMetrics(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
             check = partial(visitors.check, operation="read", resource=f"group:{app.name}", is_strict=False)
             port = http_port(self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check, tls=tls)
             self.address = await opened.enter_async_context(port)
@@ -195,7 +195,7 @@ class Worker:
         consumer: GroupConsumer[bytes, bytes],
         partitions: Mapping[str, int],
         opened: AsyncExitStack,
-    ) -> Engine | StateEngine:
+    ) -> Engine | TransactionalEngine:
         app = self._app
         codecs = opened_codecs(app.graph.codecs, client)
         if not app.is_transactional:
@@ -204,7 +204,7 @@ class Worker:
         run_beside(trim_forever(client, app.graph, consumer.committed), opened)
         storages: Storages = in_memory
         if self._stores is not None:
-            files = opened.enter_context(store_files(self._stores, Memory(app.memory_bytes), wall_clock_ms))
+            files = opened.enter_context(store_files(self._stores, StoreCache(app.memory_bytes), wall_clock_ms))
             assert self._others is not None
             self._standbys = standbys = Standbys(
                 client,
@@ -220,61 +220,63 @@ class Worker:
             run_beside(standbys.run(), opened)
             storages = standbys.storage
         assert self._watch is not None
-        ledger = TransactionLedger(client, consumer, self._name, self._watch.before_commit, codecs)
-        return StateEngine(app, ledger, partitions, wall_clock_ms, storages, progress=self._roster.progress)
+        ledger = ClusterTransactionalIO(client, consumer, self._name, self._watch.before_commit, codecs)
+        return TransactionalEngine(app, ledger, partitions, wall_clock_ms, storages, progress=self._roster.progress)
 
-    def _make_answers(self, engine: StateEngine, partitions: Mapping[str, int], opened: AsyncExitStack) -> Answers:
+    def _make_answers(
+        self, engine: TransactionalEngine, partitions: Mapping[str, int], opened: AsyncExitStack
+    ) -> QueryService:
         app, standbys = self._app, self._standbys
         assert self._others is not None
         read = standbys.read if standbys is not None else lambda *_: None
-        answers = Answers(app.graph, engine, partitions, self._others, wall_clock_ms, read)
+        answers = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
         app.answers.append(answers)
         opened.callback(app.answers.remove, answers)
         return answers
 
-    def _tell(self) -> Told:
+    def _tell(self) -> WorkerSubscription:
         """Return what the assignor must know of this worker."""
         engine, standbys = self.engine, self._standbys
-        if self._stores is None or standbys is None or not isinstance(engine, StateEngine):
-            return Told(self._program)
+        if self._stores is None or standbys is None or not isinstance(engine, TransactionalEngine):
+            return WorkerSubscription(self._program)
         files = tuple((*task, time_s) for task, time_s in copies(self._stores).items())
         heavy = tuple(place for place, task in engine.tasks.items() if task.is_heavy)
-        return Told(self._program, files, heavy, tuple(standbys.ready))
+        return WorkerSubscription(self._program, files, heavy, tuple(standbys.ready))
 
     def _wants_rebalance(self) -> bool:
         return self._standbys is not None and self._standbys.wants_rebalance()
 
     def _leaves(self) -> bool:
         """Whether others can go on with all tasks at once. Otherwise these wait a session for this worker's return."""
-        large = self.engine.large if isinstance(self.engine, StateEngine) else set[Place]()
+        large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
         return large <= self._roster.copied
 
     def _file(self, unit: str, number: int) -> TaskFile | None:
         """Return the file of a task, for workers that copy it."""
-        task = self.engine.tasks.get((unit, number)) if isinstance(self.engine, StateEngine) else None
+        task = self.engine.tasks.get((unit, number)) if isinstance(self.engine, TransactionalEngine) else None
         if task is None or not task.is_loaded or not isinstance(task.storage, TaskFile):
             return None
         return task.storage
 
-    def _own_tasks(self) -> Container[Place]:
+    def _own_tasks(self) -> Container[TopicPartitionKey]:
         return self.engine.tasks if self.engine is not None else ()
 
     def _announce(self) -> None:
         if self._announcer is not None:
             self._announcer.changed.set()
 
-    def _assign(self, places: Collection[Place]) -> None:
+    def _assign(self, places: Collection[TopicPartitionKey]) -> None:
         self._announce()
-        if isinstance(self.engine, StateEngine):
+        if isinstance(self.engine, TransactionalEngine):
             assert self._watch is not None
             self.engine.assign(self._watch.usable(places))
 
-    async def _give_up(self, places: Collection[Place]) -> None:
+    async def _give_up(self, places: Collection[TopicPartitionKey]) -> None:
         if self.engine is not None:
             await self.engine.give_up(places)
         self._announce()
 
-    def _lose(self, places: Collection[Place]) -> None:
+    def _lose(self, places: Collection[TopicPartitionKey]) -> None:
         self._announce()
         if self.engine is not None:
             self.engine.lose(places)

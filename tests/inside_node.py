@@ -9,8 +9,8 @@ from unittest.mock import patch
 from ottla.broker.node import Node
 from ottla.broker.replication.replica import Replica
 from ottla.client.testing import LocalCluster, cluster
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.markers import Marker
-from ottla.log.batch.records import BatchBuilder
 from ottla.log.model import ProducerEpoch, ProducerId
 
 T = TypeVar("T")

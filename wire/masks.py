@@ -5,17 +5,17 @@ It is no encryption. It prevents that data sent by a program looks like HTTP to 
 
 from collections.abc import Callable
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 KEY_BYTES = 4
 DRAWN_BYTES = 4096
 """Number of random bytes fetched at once, because each fetch is a system call."""
 
 
-class Keys:
+class MaskingKeys:
     """Source of masking keys: each frame gets a new, unguessable one (RFC 6455, section 5.3)."""
 
-    def __init__(self, chance: Chance) -> None:
+    def __init__(self, chance: RandomSource) -> None:
         self._chance = chance
         self._drawn = b""
         self._at = 0

@@ -11,11 +11,11 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
-from ottla.log.environment.file_piece import FilePiece
+from ottla.log.environment.file_piece import FileRegion
 
 from .tls_transport import TlsTransport
 
-Part: TypeAlias = bytes | bytearray | memoryview | FilePiece
+MessagePart: TypeAlias = bytes | bytearray | memoryview | FileRegion
 
 log = logging.getLogger(__name__)
 
@@ -33,9 +33,9 @@ class _BorrowedSocket(socket.SocketType):
         self.detach()
 
 
-def copied_bytes(parts: Iterable[Part]) -> int:
+def copied_bytes(parts: Iterable[MessagePart]) -> int:
     """Return the size of the parts that are in memory."""
-    return sum(len(part) for part in parts if not isinstance(part, FilePiece))
+    return sum(len(part) for part in parts if not isinstance(part, FileRegion))
 
 
 class PartWriter:
@@ -52,15 +52,15 @@ class PartWriter:
         self._on_room = on_room
         self._is_known = False  # ``_socket`` has been looked up
         self._socket: _BorrowedSocket | None = None  # None: all bytes must pass the transport
-        self._backlog: list[Part] = []
+        self._backlog: list[MessagePart] = []
         self._limits: tuple[int, int] | None = None  # the transport's watermarks, which are 0 during a backlog
         self._is_paused = False
         self.is_full = False
 
-    def write(self, parts: Sequence[Part]) -> None:
+    def write(self, parts: Sequence[MessagePart]) -> None:
         """Send ``parts`` in their order. If a file cannot be read, the connection ends at once."""
         # From Python 3.12 on, an empty last part never leaves the transport's buffer.
-        left: list[Part] = list(filter(None, parts))
+        left: list[MessagePart] = list(filter(None, parts))
         if self._backlog:
             self._backlog += left
         else:
@@ -94,7 +94,7 @@ class PartWriter:
             self.is_full = False
             self._on_room()
 
-    def _write(self, left: list[Part]) -> None:
+    def _write(self, left: list[MessagePart]) -> None:
         transport = self._transport
         if transport.is_closing():  # its descriptor may belong to another connection by now
             return
@@ -102,9 +102,9 @@ class PartWriter:
             transport.writelines(left)
             return
         try:
-            if FilePiece in map(type, left):
+            if FileRegion in map(type, left):
                 left = self._send(left)
-                while self._socket is not None and FilePiece in map(type, left):
+                while self._socket is not None and FileRegion in map(type, left):
                     if self._await_room(left):
                         return
                     left = self._send(left)
@@ -112,13 +112,13 @@ class PartWriter:
                 (low, high), self._limits = self._limits, None
                 transport.set_write_buffer_limits(high, low)
             if left:
-                transport.writelines([part.read() if isinstance(part, FilePiece) else part for part in left])
+                transport.writelines([part.read() if isinstance(part, FileRegion) else part for part in left])
         except OSError as error:
             if not isinstance(error, ConnectionError):  # that is the peer's doing
                 log.warning("a connection ends because stored records could not be sent: %s", error)
             transport.abort()
 
-    def _await_room(self, left: list[Part]) -> bool:
+    def _await_room(self, left: list[MessagePart]) -> bool:
         """Make ``left`` the backlog. Returns False if the socket has room after all. Raises OSError."""
         transport = self._transport
         if self._limits is None:
@@ -126,13 +126,13 @@ class PartWriter:
             transport.set_write_buffer_limits(0, 0)
         if not transport.get_write_buffer_size():
             first = left[0]
-            if isinstance(first, FilePiece):
+            if isinstance(first, FileRegion):
                 probe = first.peek(PROBE_BYTES)
                 first.skip(len(probe))
                 transport.write(probe)
             else:
                 transport.write(first)
-            if not isinstance(first, FilePiece) or not first:
+            if not isinstance(first, FileRegion) or not first:
                 del left[0]
         if transport.is_closing():
             return True
@@ -140,7 +140,7 @@ class PartWriter:
             self._backlog = left
         return bool(self._backlog)
 
-    def _send(self, parts: list[Part]) -> list[Part]:
+    def _send(self, parts: list[MessagePart]) -> list[MessagePart]:
         """Send parts past the transport while the socket has room. Returns what is left. Raises OSError."""
         if not self._is_known:
             self._socket, self._is_known = _socket_of(self._transport), True
@@ -150,7 +150,7 @@ class PartWriter:
         number, last = 0, len(parts) - 1
         try:
             for number, part in enumerate(parts):
-                if isinstance(part, FilePiece):
+                if isinstance(part, FileRegion):
                     part.send(sock.fileno())
                     continue
                 sent = sock.send(part, _MORE if number < last else 0)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 from .frames import (
     CONTROL_BYTES_MAX,
@@ -25,9 +25,9 @@ from .frames import (
     small_masked_frame,
 )
 from .keepalive import Keepalive
-from .masks import Keys, apply_mask
+from .masks import MaskingKeys, apply_mask
 from .message_memory import TIGHT_READ_BYTES, MessageMemory
-from .passing_on import Part, PartWriter
+from .passing_on import MessagePart, PartWriter
 from .spare_buffer import SpareBuffer
 from .tls import server_certificate
 
@@ -68,7 +68,7 @@ def _buffers_of(loop: asyncio.AbstractEventLoop) -> tuple[bytearray, SpareBuffer
     return buffers
 
 
-class Stream(asyncio.BufferedProtocol):
+class WebSocketStream(asyncio.BufferedProtocol):
     """One end of a WebSocket. Messages go to the caller of ``receive_bytes``, or to the callback given to ``deliver``.
 
     A peer that was silent for ``ping_interval_s`` is pinged; if it does not answer within ``pong_wait_s``, the stream
@@ -82,7 +82,7 @@ class Stream(asyncio.BufferedProtocol):
         http: HttpProtocol,
         *,
         message_bytes_max: int,
-        mask: Chance | None = None,
+        mask: RandomSource | None = None,
         ping_interval_s: float | None = None,
         pong_wait_s: float | None = None,
         on_lost: Callable[[], None] = lambda: None,
@@ -90,7 +90,7 @@ class Stream(asyncio.BufferedProtocol):
         self._transport: Final = transport
         self._parts = PartWriter(transport, self._note_room)
         self._http = http
-        self._keys = Keys(mask) if mask is not None else None
+        self._keys = MaskingKeys(mask) if mask is not None else None
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
         scratch, spare = _buffers_of(self._loop)
@@ -139,7 +139,7 @@ class Stream(asyncio.BufferedProtocol):
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
-    def send(self, *parts: Part) -> None:
+    def send(self, *parts: MessagePart) -> None:
         """Send one binary message, given in parts. This never waits; see ``drain``. Raises StreamEnded."""
         if (not self._plain and self.closed) or self._transport.is_closing():
             raise StreamEnded(self.reason)
@@ -149,7 +149,7 @@ class Stream(asyncio.BufferedProtocol):
         else:
             self._write(_BINARY, parts)
 
-    async def send_bytes(self, *parts: Part) -> None:
+    async def send_bytes(self, *parts: MessagePart) -> None:
         """Send one message, then wait as ``drain`` does."""
         self.send(*parts)
         if not self.writable:

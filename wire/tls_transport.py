@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, TypeVar
 
-from ottla.log.environment.file_piece import FilePiece
+from ottla.log.environment.file_piece import FileRegion
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +100,7 @@ class TlsTransport(asyncio.Transport):
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()  # callbacks must not see the variables of whoever resumes reading
         self._protocol: Any = protocol
-        self._unsent: deque[memoryview | FilePiece] = deque()
+        self._unsent: deque[memoryview | FileRegion] = deque()
         self._unsent_bytes = 0
         self._high, self._low = HIGH_WATERMARK_BYTES, HIGH_WATERMARK_BYTES // 4
         self._is_reading = self._awaits_room = self._is_protocol_paused = False
@@ -195,16 +195,16 @@ class TlsTransport(asyncio.Transport):
         """Return False, because not all TLS clients support half-closed connections."""
         return False
 
-    def write(self, data: bytes | bytearray | memoryview | FilePiece) -> None:
+    def write(self, data: bytes | bytearray | memoryview | FileRegion) -> None:
         """Send data, or keep it until the socket has room."""
         self.writelines((data,))
 
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview | FilePiece]) -> None:
+    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview | FileRegion]) -> None:
         """Send several parts in their order."""
         if self._is_closing:
             return
         for data in list_of_data:
-            if part := data if isinstance(data, FilePiece) else _unchanging(data):
+            if part := data if isinstance(data, FileRegion) else _unchanging(data):
                 self._unsent.append(part)
                 self._unsent_bytes += len(part)
         if not self._awaits_room:
@@ -237,7 +237,7 @@ class TlsTransport(asyncio.Transport):
         """Send the first part, or some of it. After SSLWantWriteError, OpenSSL needs the same bytes again."""
         unsent = self._unsent
         first = unsent[0]
-        if isinstance(first, FilePiece):
+        if isinstance(first, FileRegion):
             data = memoryview(first.peek(FILE_READ_BYTES))
         else:
             while len(first) < RECORD_BYTES and len(unsent) > 1 and _is_short(second := unsent[1]):
@@ -252,7 +252,7 @@ class TlsTransport(asyncio.Transport):
             self._unsent_bytes -= sent
             if sent == len(first):
                 unsent.popleft()
-            elif isinstance(first, FilePiece):
+            elif isinstance(first, FileRegion):
                 first.skip(sent)
             else:
                 unsent[0] = first[sent:]
@@ -331,5 +331,5 @@ def _unchanging(data: bytes | bytearray | memoryview) -> memoryview:
     return view if view.readonly else memoryview(view.tobytes())
 
 
-def _is_short(part: memoryview | FilePiece) -> bool:
-    return not isinstance(part, FilePiece) and len(part) < RECORD_BYTES
+def _is_short(part: memoryview | FileRegion) -> bool:
+    return not isinstance(part, FileRegion) and len(part) < RECORD_BYTES

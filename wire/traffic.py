@@ -10,14 +10,14 @@ _AT = 120
 """Where these two fields of Linux' ``struct tcp_info`` begin."""
 
 
-class Traffic(NamedTuple):
+class SocketTraffic(NamedTuple):
     """The bytes that this side has received, and those that the other one has confirmed to have received."""
 
     received: int
     sent: int
 
 
-def traffic_of(transport: asyncio.BaseTransport) -> Traffic | None:
+def traffic_of(transport: asyncio.BaseTransport) -> SocketTraffic | None:
     """Return the traffic since the connection was opened. None: it is closed, or the system does not count."""
     connection = transport.get_extra_info("socket")
     if connection is None or transport.is_closing():
@@ -29,7 +29,7 @@ def traffic_of(transport: asyncio.BaseTransport) -> Traffic | None:
     if len(info) < _AT + _ACKED_AND_RECEIVED.size:
         return None
     sent, received = _ACKED_AND_RECEIVED.unpack_from(info, _AT)
-    return Traffic(received, sent)
+    return SocketTraffic(received, sent)
 
 
 def sent_bytes(transport: asyncio.BaseTransport | None) -> int:

@@ -9,9 +9,9 @@ from typing import Any, Protocol
 import aiohttp
 from aiohttp import hdrs, web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
-from .stream import Stream
+from .stream import WebSocketStream
 
 VERSION = "13"
 KEY_BYTES = 16
@@ -49,7 +49,7 @@ class _Early:
         return False, b""
 
     def feed_eof(self) -> None:
-        """Ignore the end of data, because the Stream is told as well."""
+        """Ignore the end of data, because the WebSocketStream is told as well."""
 
 
 def _proof_of(key: str) -> str:
@@ -76,7 +76,7 @@ def _key_of(request: web.Request) -> str:
 
 async def accept_stream(
     request: web.Request, *, message_bytes_max: int, ping_interval_s: float | None = None
-) -> tuple[web.StreamResponse, Stream]:
+) -> tuple[web.StreamResponse, WebSocketStream]:
     """Accept a WebSocket. Returns the stream, and the response that the aiohttp handler must return when it has ended.
 
     Raises HTTPBadRequest, and ConnectionError if the client has disconnected.
@@ -94,7 +94,7 @@ async def accept_stream(
     transport, http = request.transport, request.protocol
     if transport is None:
         raise ConnectionResetError("the client left during the handshake")
-    stream = Stream(transport, http, message_bytes_max=message_bytes_max, ping_interval_s=ping_interval_s)
+    stream = WebSocketStream(transport, http, message_bytes_max=message_bytes_max, ping_interval_s=ping_interval_s)
     _take_over(transport, http, stream)
     return response, stream
 
@@ -102,13 +102,13 @@ async def accept_stream(
 async def open_stream(
     session: aiohttp.ClientSession | Getter,
     url: str,
-    chance: Chance,
+    chance: RandomSource,
     *,
     message_bytes_max: int,
     ping_interval_s: float | None = None,
     pong_wait_s: float | None = None,
     more_headers: Mapping[str, str] | None = None,
-) -> Stream:
+) -> WebSocketStream:
     """Open a WebSocket to ``url``. Raises UpgradeRefused, or aiohttp's errors if no server answers."""
     key = base64.b64encode(chance.token_bytes(KEY_BYTES)).decode()
     headers = {
@@ -124,7 +124,7 @@ async def open_stream(
         connection = response.connection
         if connection is None or connection.transport is None or connection.protocol is None:
             raise ConnectionResetError("the server left during the handshake")
-        stream = Stream(
+        stream = WebSocketStream(
             connection.transport,
             connection.protocol,
             message_bytes_max=message_bytes_max,
@@ -151,7 +151,7 @@ def _check(response: aiohttp.ClientResponse, key: str) -> None:
         raise UpgradeRefused(response.status, "the server's proof does not match the WebSocket key")
 
 
-def _take_over(transport: Any, http: Any, stream: Stream) -> None:
+def _take_over(transport: Any, http: Any, stream: WebSocketStream) -> None:
     # set_parser passes on bytes that were already read. The method takes one argument on aiohttp's server side, two on
     # its client side.
     early = _Early()

@@ -14,10 +14,12 @@ from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.recompression import recompressed
 from ottla.log.batch.record_validation import InvalidRecords, needs_validation, validate_records
-from ottla.log.batch.records import CODEC_MASK, MAX_DECOMPRESSED_BYTES, RecordBatch
+from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import validated_header
 from ottla.log.config import LogConfig
 from ottla.log.environment.clock import Clock
@@ -27,9 +29,9 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
 
 from ..concurrency.memory_budget import MemoryBudget
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from .record_sampling import BatchSource, RecordSampler
-from .schema_gate import Named, SchemaGate, named_in
+from .schema_gate import SchemaIdentifier, SchemaValidator, named_in
 
 ON_LOOP_BYTES_MAX = 32 << 10
 """Records of this size, after decompression, are validated and compressed in about a millisecond."""
@@ -37,7 +39,7 @@ UNRESERVED_BYTES_MAX = 4 << 20
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""
 
-Then = Callable[[memoryview | Refused], None]
+OnValidated = Callable[[memoryview | ApiError], None]
 
 _CODECS: Mapping[str, Compression | None] = {
     "producer": None,
@@ -56,19 +58,19 @@ class _Prepared(NamedTuple):
     found what the log would not have noticed: invalid records, or a wrong timestamp in the header.
     """
 
-    outcome: memoryview | Refused
-    schemas: list[Named] | None = None
+    outcome: memoryview | ApiError
+    schemas: list[SchemaIdentifier] | None = None
     is_faulty: bool = False
 
 
-class _Waiting(NamedTuple):
+class _QueuedBatch(NamedTuple):
     batch: memoryview
     source: BatchSource
     is_selected: bool  # False: the sampler has not seen it yet
-    then: Then
+    then: OnValidated
 
 
-class BatchGate:
+class BatchValidator:
     """The validation of one node. ``counts`` has the number of batches by result, for the metrics.
 
     No stored batch has more than ``batch_bytes_max``, because followers could not fetch it.
@@ -77,7 +79,7 @@ class BatchGate:
     def __init__(
         self,
         run_blocking: RunBlocking,
-        schemas: SchemaGate,
+        schemas: SchemaValidator,
         clock: Clock,
         *,
         validates_all: bool = False,
@@ -90,11 +92,11 @@ class BatchGate:
         self._clock = clock
         self._batch_bytes_max = batch_bytes_max
         self._sampler = RecordSampler(clock.monotonic, validates_all=validates_all)
-        self._waiting: WeakKeyDictionary[Replica, deque[_Waiting]] = WeakKeyDictionary()
+        self._waiting: WeakKeyDictionary[Replica, deque[_QueuedBatch]] = WeakKeyDictionary()
         self._tasks: set[asyncio.Task[None]] = set()
         self.counts = Counter({"valid": 0, "corrected": 0, "refused": 0, "skipped": 0})
 
-    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> memoryview | Refused | None:
+    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> memoryview | ApiError | None:
         """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it."""
         if self._tasks and replica in self._waiting:
             return None
@@ -105,19 +107,19 @@ class BatchGate:
             return None
         return self._count(prepared, replica, source)
 
-    def defer(self, replica: Replica, batch: memoryview, source: BatchSource, then: Then) -> None:
+    def defer(self, replica: Replica, batch: memoryview, source: BatchSource, then: OnValidated) -> None:
         """Call ``then`` with the outcome of a batch that ``admit`` has just returned None for."""
         queue = self._waiting.get(replica)
         if queue is None:
-            queue = self._waiting[replica] = deque([_Waiting(batch, source, True, then)])
+            queue = self._waiting[replica] = deque([_QueuedBatch(batch, source, True, then)])
             task = asyncio.create_task(self._drain(replica, queue), name=f"batches-{replica.name}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         elif len(queue) >= WAITING_MAX:
             message = f"{replica.name} has {WAITING_MAX} batches that must be checked first; try again"
-            then(Refused(ErrorCode.REQUEST_TIMED_OUT, message))
+            then(ApiError(ErrorCode.REQUEST_TIMED_OUT, message))
         else:
-            queue.append(_Waiting(batch, source, False, then))
+            queue.append(_QueuedBatch(batch, source, False, then))
 
     def _is_selected(self, replica: Replica, data: memoryview, source: BatchSource) -> bool:
         try:
@@ -134,7 +136,7 @@ class BatchGate:
         self.counts["skipped"] += 1
         return False
 
-    async def _drain(self, replica: Replica, queue: deque[_Waiting]) -> None:
+    async def _drain(self, replica: Replica, queue: deque[_QueuedBatch]) -> None:
         try:
             while queue:
                 outcome = await self._outcome(replica, queue[0])
@@ -143,9 +145,9 @@ class BatchGate:
             del self._waiting[replica]
             for waiting in queue:
                 message = f"{replica.name} is no longer served by this broker"
-                waiting.then(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
+                waiting.then(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
 
-    async def _outcome(self, replica: Replica, waiting: _Waiting) -> memoryview | Refused:
+    async def _outcome(self, replica: Replica, waiting: _QueuedBatch) -> memoryview | ApiError:
         batch, source, is_selected, _ = waiting
         config = replica.log.config  # the topic's configs may have changed since the batch came
         if not is_selected and not self._is_selected(replica, batch, source):
@@ -169,9 +171,9 @@ class BatchGate:
             await reservation.acquire(2 * max(RecordBatch.parse(batch).decompressed_bytes_max(), unreserved))
             return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
 
-    def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> memoryview | Refused:
+    def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> memoryview | ApiError:
         outcome = prepared.outcome
-        is_refused = isinstance(outcome, Refused)
+        is_refused = isinstance(outcome, ApiError)
         self.counts["refused" if is_refused else "corrected" if prepared.is_faulty else "valid"] += 1
         if prepared.is_faulty:
             problem = f"refused: {outcome}" if is_refused else "stored, with a corrected timestamp in its header"
@@ -192,7 +194,7 @@ class BatchGate:
             return self._prepare(batch, config, now_ms, MAX_DECOMPRESSED_BYTES)
         except DecompressionLimitExceeded:
             message = f"the records have more than {MAX_DECOMPRESSED_BYTES} bytes uncompressed; send smaller batches"
-            return _Prepared(Refused(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
+            return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
 
     def _prepare(self, data: memoryview, config: LogConfig, now_ms: int, max_bytes: int) -> _Prepared:
         """Validate and encode a batch. Changes no state, so any thread may call it."""
@@ -200,7 +202,7 @@ class BatchGate:
         try:
             batch = validated_header(data, config.max_message_bytes)
         except LogError as error:
-            return _Prepared(Refused(ErrorCode.named(error.code), str(error)))
+            return _Prepared(ApiError(ErrorCode.named(error.code), str(error)))
         try:
             stored = memoryview(checked := validate_records(batch, config, now_ms, max_bytes))
             schemas = named_in(stored, config) if config.checks_schemas else None
@@ -210,8 +212,8 @@ class BatchGate:
             raise
         except LogError as error:
             record_errors = error.record_errors if isinstance(error, InvalidRecords) else ()
-            return _Prepared(Refused(ErrorCode.named(error.code), str(error), record_errors), is_faulty=True)
+            return _Prepared(ApiError(ErrorCode.named(error.code), str(error), record_errors), is_faulty=True)
         if len(stored) > self._batch_bytes_max:
             message = f"the batch has {len(stored)} bytes in the topic's codec, which is more than frame.bytes.max"
-            return _Prepared(Refused(ErrorCode.MESSAGE_TOO_LARGE, message))
+            return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
         return _Prepared(stored, schemas, checked is not batch.buffer)

@@ -5,25 +5,19 @@ A request that must wait is answered late, so its stream is read on: heartbeats 
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, cast, get_args
 
-from ottla.log.environment.file_piece import Content
+from ottla.broker.api.dispatch import ApiResponse
+from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
+from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import TakeJobsRequest
-from ottla.protocol.records import (
-    CreatePartitionsRequest,
-    CreateTopicRequest,
-    DeleteTopicRequest,
-    FetchRequest,
-    Request,
-    Response,
-    TopicChanged,
-)
+from ottla.protocol.records import Request
 from ottla.raft.metadata.security.quotas import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 
 from ..observability.request_metrics import waiting_as
-from ..quota.processor_time import ProcessorTime
+from ..quota.processor_time import CpuTime
 from ..security.caller import Caller
 from ..security.http_logins import BY_HTTP
 
@@ -40,7 +34,6 @@ _NAMES: Mapping[type, str] = {
     CreatePartitionsRequest: MUTATIONS,
 }
 _OF_GROUPS = frozenset(get_args(GroupRequest))
-Answer = tuple[Response, Sequence[Content]]
 
 
 class ClientQuota:
@@ -64,7 +57,7 @@ class ClientQuota:
         """Count a produce request. Returns after how many seconds it should be answered."""
         return max(self.use(PRODUCE, size), self.use(REQUESTS, 100 * processor_s))
 
-    async def answer(self, request: Request, begin: Callable[[], Awaitable[Answer]]) -> Answer:
+    async def answer(self, request: Request, begin: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
         """Wait until the client's quotas allow the request, then answer it."""
         name = _NAMES.get(type(request))
         wait_s = 0.0 if name is None else self.use(name, 0)
@@ -73,7 +66,7 @@ class ClientQuota:
         if wait_s:
             with waiting_as("throttle"):
                 await asyncio.sleep(wait_s)
-        work = ProcessorTime(cast(Coroutine[Any, Any, Answer], begin()), time.thread_time)
+        work = CpuTime(cast(Coroutine[Any, Any, ApiResponse], begin()), time.thread_time)
         try:
             response, parts = await work
         finally:

@@ -6,17 +6,20 @@ from itertools import islice
 
 import msgspec
 
+from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import FetchedOffset, GroupResponse, OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
+from ottla.protocol.groups import GroupResponse
 
-from ..group.offsets import Offsets
+from ..group.offsets import OffsetMetadataManager
 
 STEP = 1_000
 """Partitions that are looked up at once, which takes a few milliseconds."""
 
 
 async def fetch_in_steps(
-    request: OffsetFetchRequest, offsets: Offsets, answer: Callable[[OffsetFetchRequest], Awaitable[GroupResponse]]
+    request: OffsetFetchRequest,
+    offsets: OffsetMetadataManager,
+    answer: Callable[[OffsetFetchRequest], Awaitable[GroupResponse]],
 ) -> GroupResponse:
     """Return the committed offsets that the request asks for, or the first error.
 

@@ -4,14 +4,16 @@ from collections.abc import Mapping
 
 import msgspec
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import (
     AlterConfigsRequest,
     ConfigEntry,
     ConfigsAltered,
     DescribeConfigsRequest,
     DescribeConfigsResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
@@ -28,13 +30,12 @@ from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.placement import count_machines
 from ottla.raft.metadata.topic_rules import DEFAULT_REPLICATION_FACTOR
 
-from ..config import Settings, setting_name
 from ..group.group_configs import describe_configs
 from ..replication.log_configs import topic_settings
-from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
+from ..settings import Settings, setting_name
 from .later_settings import hint_at_level
-from .quorum_door import QuorumDoor
+from .quorum_door import ControllerClient
 from .setting_places import misplaced_broker_config, misplaced_topic_config
 from .setting_values import spelled
 
@@ -51,7 +52,7 @@ class ConfigsApi:
     ``settings`` are this node's own. They are described too, but cannot be changed while the node runs.
     """
 
-    def __init__(self, *, manager: ReplicaManager, door: QuorumDoor, settings: Settings) -> None:
+    def __init__(self, *, manager: ReplicaManager, door: ControllerClient, settings: Settings) -> None:
         self._manager = manager
         self._door = door
         self._settings = settings
@@ -59,7 +60,7 @@ class ConfigsApi:
     async def alter(self, request: AlterConfigsRequest) -> ConfigsAltered:
         """Change all configs in the request, or none of them.
 
-        Raises Refused: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED ...
+        Raises ApiError: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED ...
         """
         image = self._manager.image
         values = {change.key: change.value for change in request.changes if change.op in ("set", "append")}
@@ -75,7 +76,7 @@ class ConfigsApi:
 
     async def _alter_group(self, request: AlterConfigsRequest, group: str) -> ConfigsAltered:
         changes = tuple(ConfigChange(change.key, change.op, change.value) for change in request.changes)
-        command = AlterGroupConfigs if self._door.level < 3 else AlterGroupConfigs2
+        command = AlterGroupConfigs if self._door.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
         body = command(group, changes, request.replace)
         _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
@@ -83,7 +84,7 @@ class ConfigsApi:
     async def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
         """Return all configs of a group, of a topic, of a broker, or of the cluster.
 
-        Raises Refused: UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
+        Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
         """
         if request.group is not None:
             own = self._manager.image.group_configs.get(request.group, {})
@@ -91,7 +92,7 @@ class ConfigsApi:
         if request.topic is not None:
             return DescribeConfigsResponse(await self._of_topic(request.topic))
         if request.broker != ALL_BROKERS and int(request.broker) not in self._manager.image.brokers:
-            raise Refused(ErrorCode.BROKER_ID_NOT_REGISTERED, f"there is no broker {request.broker}")
+            raise ApiError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"there is no broker {request.broker}")
         entries = self._of_broker(request.broker)
         if request.broker == str(self._manager.local):
             entries += self._of_settings()
@@ -137,7 +138,7 @@ def _refuse_misplaced(request: AlterConfigsRequest, tables: ConfigTables) -> Non
     names = [change.key for change in request.changes if change.op != "delete"]
     find = misplaced_broker_config if request.topic is None else misplaced_topic_config
     if (misplaced := find(names, tables)) is not None:
-        raise Refused(ErrorCode.INVALID_CONFIG, misplaced)
+        raise ApiError(ErrorCode.INVALID_CONFIG, misplaced)
 
 
 def _changes(request: AlterConfigsRequest, level: int) -> tuple[LongConfigChange, ...]:
@@ -146,7 +147,13 @@ def _changes(request: AlterConfigsRequest, level: int) -> tuple[LongConfigChange
 
 def _alteration(request: AlterConfigsRequest, topic: Topic | None, level: int) -> AlterConfigs | AlterConfigs2:
     """Return the newest version of the command that a cluster at this level knows."""
-    command = AlterConfigs if level < 2 else AlterConfigs2 if level < 3 else AlterConfigs3
+    command = (
+        AlterConfigs
+        if level < CONFIG_TABLES_LEVEL
+        else AlterConfigs2
+        if level < CANONICAL_CONFIGS_LEVEL
+        else AlterConfigs3
+    )
     changes = _changes(request, level)
     if topic is None:
         return command(None, request.broker, changes, request.replace)

@@ -6,17 +6,18 @@ it to disk. So deleted records do not come back with another leader or a restart
 
 import asyncio
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset
 from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.offsets import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsResult,
 )
 
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
 WAIT_S_MAX = 300.0
@@ -49,7 +50,7 @@ class _Trim:
             self._replica = manager.require(target.topic_id, target.partition)
             offset = None if target.offset is None else Offset(target.offset)
             wanted = self._replica.delete_below(offset, validate_only=validate_only)
-        except Refused as refused:
+        except ApiError as refused:
             self._result = self._refusal(refused.error, str(refused))
             return
         if validate_only:
@@ -79,7 +80,7 @@ class _Trim:
                     await self._news.wait()
         except TimeoutError:
             return self._refusal(ErrorCode.REQUEST_TIMED_OUT, "not all live replicas deleted the records in time")
-        except Refused as refused:
+        except ApiError as refused:
             return self._refusal(refused.error, str(refused))
         finally:
             self._replica.unwatch(self)

@@ -6,47 +6,45 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import TopicId
-from ottla.protocol.backup.requests import BackupRequest
-from ottla.protocol.clients import ClientMetricsRequest, ClientMetricsResponse, ListClientsRequest
-from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.frames import split_batches
-from ottla.protocol.groups import FindCoordinatorRequest, FindCoordinatorResponse, GroupRequest
-from ottla.protocol.hanging_transactions import HangingRequest
-from ottla.protocol.jobs import JobRequest
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     AlterConfigsRequest,
     AlterPartitionReassignmentsRequest,
     CreatePartitionsRequest,
     CreateTopicRequest,
-    DeleteRecordsRequest,
     DeleteTopicRequest,
     DescribeConfigsRequest,
-    DescribeNodeRequest,
-    DescribeNodeResponse,
     DescribeReplicasRequest,
     DrainBrokerRequest,
     ElectLeadersRequest,
-    ErrorResponse,
-    FetchRequest,
-    FetchResponse,
-    HistoryRequest,
-    HistoryResponse,
-    InitProducerIdRequest,
-    KafkaMetricsRequest,
-    KafkaMetricsResponse,
-    ListOffsetsRequest,
-    MetadataRequest,
-    ProduceRequest,
-    ProduceResponse,
-    Request,
-    Response,
     RetireNodeRequest,
     SaveMetadataRequest,
     SetLevelRequest,
 )
+from ottla.protocol.backup.requests import BackupRequest
+from ottla.protocol.clients import ClientMetricsRequest, ClientMetricsResponse, ListClientsRequest
+from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchRequest, FetchResponse
+from ottla.protocol.frames import split_batches
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.groups import GroupRequest
+from ottla.protocol.hanging_transactions import HangingRequest
+from ottla.protocol.jobs import JobRequest
+from ottla.protocol.metadata import MetadataRequest
+from ottla.protocol.nodes import (
+    DescribeNodeRequest,
+    DescribeNodeResponse,
+    HistoryRequest,
+    HistoryResponse,
+    KafkaMetricsRequest,
+    KafkaMetricsResponse,
+)
+from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
+from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse
+from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.protocol.replicas import (
     AlterReplicaLogDirsRequest,
     DescribeLogDirsRequest,
@@ -61,46 +59,45 @@ from ottla.wire.deadlines import Deadlines
 from ..concurrency.memory_budget import MemoryBudget
 from ..observability.connected_clients import ConnectedClients
 from ..observability.metrics import Metrics
-from ..observability.topic_traffic import STEP_S, History
-from ..quota.meter import Meter
-from ..replication.replica import Refused
+from ..observability.topic_traffic import STEP_S, MetricsHistory
+from ..quota.meter import QuotaManager
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.security_log import SecurityLog
 from ..settings import Settings
 from .backup.api import BackupApi
-from .batch_gate import BatchGate
+from .batch_gate import BatchValidator
 from .configs import ConfigsApi
 from .delete_records import delete_records
 from .fetch import LongPolls, fetch
 from .fetch_pacer import FetchPacer
 from .groups import GroupsApi
-from .levels import LevelsApi
+from .levels import FeatureLevelsApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
-from .new_partitions import NewPartitions
+from .new_partitions import NewPartitionWaiter
 from .partitions import PartitionsApi
 from .produce import PendingProduce
-from .produce_wait import BegunProduce
-from .producer_ids import ProducerIds
-from .queues.jobs import JobsApi
+from .produce_wait import DelayedProduce
+from .producer_ids import ProducerIdManager
+from .queues.jobs import ShareApi
 from .record_sampling import BatchSource
 from .replicas import answer_of_replicas
-from .schema_gate import SchemaGate
+from .schema_gate import SchemaValidator
 from .security.api import SecurityApi
 from .topics import TopicsApi
-from .transaction_gate import TransactionGate
+from .transaction_gate import TransactionVerifier
 from .transactions import TransactionsApi
-from .usual_fetch import Found, Wanted, read_usual
+from .usual_fetch import FastFetchPartition, FastFetchResult, read_usual
 from .usual_produce import begin_usual
 
 if TYPE_CHECKING:
-    from ..observability.client_metrics import ClientMetrics
+    from ..observability.client_metrics import ClientTelemetry
 
 log = structlog.get_logger(__name__)
 
-Answer = tuple[Response, Sequence[Content]]
+ApiResponse = tuple[Response, Sequence[Content]]
 _SIZE = itemgetter(-1)  # the size is the last field of a Found
 
 
@@ -116,11 +113,11 @@ class Api:
         configs: ConfigsApi,
         partitions: PartitionsApi,
         directories: LogDirectoriesApi,
-        levels: LevelsApi,
-        producer_ids: ProducerIds,
+        levels: FeatureLevelsApi,
+        producer_ids: ProducerIdManager,
         groups: GroupsApi,
         transactions: TransactionsApi,
-        jobs: JobsApi,
+        jobs: ShareApi,
         backups: BackupApi,
         security: SecurityApi,
         security_log: SecurityLog,
@@ -141,12 +138,12 @@ class Api:
         self.transactions = transactions
         self.kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]  # set once all parts exist
         self.schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]  # the same
-        self.history: History  # the same
-        self.client_metrics: ClientMetrics | None = None  # until a client reports its own
+        self.history: MetricsHistory  # the same
+        self.client_metrics: ClientTelemetry | None = None  # until a client reports its own
         self._jobs = jobs
         self._backups = backups
         self._security = security
-        self.meter = Meter()
+        self.meter = QuotaManager()
         self.now_s = manager.clock.monotonic
         self.clients = ConnectedClients(self.meter, self.now_s)
         self.security_log = security_log
@@ -157,21 +154,21 @@ class Api:
         self._metrics = metrics
         self.request_metrics = metrics.by_request
         self.request_metrics.topic_name = self._topic_name
-        self._gate = BatchGate(
+        self._gate = BatchValidator(
             manager.run_blocking,
-            SchemaGate(lambda request: self.schemas(request), self.now_s),
+            SchemaValidator(lambda request: self.schemas(request), self.now_s),
             manager.clock,
             validates_all=settings.produce_validation == "all",
             batch_bytes_max=settings.frame_bytes_max,
             memory=memory,
         )
         metrics.validated_batches = self._gate.counts
-        self._transaction_gate = TransactionGate(transactions.join)
+        self._transaction_gate = TransactionVerifier(transactions.join)
         self._deadlines = Deadlines()
-        self.new_partitions = NewPartitions(manager)
+        self.new_partitions = NewPartitionWaiter(manager)
         self.polls = LongPolls()  # for listeners without their own LongPolls
 
-    def begin(self, request: Request, body: memoryview, *, packed: bool = False) -> Awaitable[Answer]:
+    def begin(self, request: Request, body: memoryview, *, packed: bool = False) -> Awaitable[ApiResponse]:
         """Answer any request except Produce. Raises BadFrame if the frame contains batches.
 
         ``packed`` is for a caller that only encodes the response; see ``MetadataApi.metadata``.
@@ -196,7 +193,7 @@ class Api:
         *,
         may_be_forgotten: bool = False,
         by_node: bool = False,
-    ) -> BegunProduce:
+    ) -> DelayedProduce:
         """Append all batches that can be appended now, in order. ``batches`` has one for each partition."""
         if len(batches) == 1:
             usual = begin_usual(self._manager, self._gate, request, batches[0], source, may_be_forgotten)
@@ -218,18 +215,18 @@ class Api:
 
     def begin_usual_produce(
         self, request: ProduceRequest, batch: memoryview, source: BatchSource, *, may_be_forgotten: bool
-    ) -> BegunProduce | None:
+    ) -> DelayedProduce | None:
         """Do the same as ``begin_produce`` if the request is usual. Otherwise do nothing, and return None."""
         usual = begin_usual(self._manager, self._gate, request, batch, source, may_be_forgotten)
         if usual is not None:
             self._metrics.bytes_in += len(batch)
         return usual
 
-    def when_produced(self, pending: BegunProduce, tell: Callable[[ProduceResponse], None]) -> None:
-        """Call ``tell`` with the response once it is known; see ``BegunProduce.when_done``."""
+    def when_produced(self, pending: DelayedProduce, tell: Callable[[ProduceResponse], None]) -> None:
+        """Call ``tell`` with the response once it is known; see ``DelayedProduce.when_done``."""
         pending.when_done(tell, self._deadlines)
 
-    def finish_produce(self, pending: BegunProduce) -> Awaitable[ProduceResponse]:
+    def finish_produce(self, pending: DelayedProduce) -> Awaitable[ProduceResponse]:
         """Wait for the response of a produce request and return it."""
         return pending.response(self._deadlines)
 
@@ -241,8 +238,8 @@ class Api:
                 log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
 
     def read_usual(
-        self, topic_id: TopicId, wanted: Iterable[Wanted], max_bytes: int, min_bytes: int, committed: bool
-    ) -> list[Found] | None:
+        self, topic_id: TopicId, wanted: Iterable[FastFetchPartition], max_bytes: int, min_bytes: int, committed: bool
+    ) -> list[FastFetchResult] | None:
         """Answer a usual fetch at once. Otherwise do nothing, and return None."""
         if self._pacer.is_busy:
             return None
@@ -260,7 +257,7 @@ class Api:
 
     # --- all requests ------------------------------------------------------------------------------------------------
 
-    async def _answer(self, request: Request, packed: bool) -> Answer:
+    async def _answer(self, request: Request, packed: bool) -> ApiResponse:
         if isinstance(request, MetadataRequest):
             return await self._metadata.metadata(request, packed=packed), []
         if isinstance(request, JobRequest):
@@ -338,13 +335,13 @@ class Api:
             if isinstance(request, OffsetForLeaderEpochRequest):
                 await self.new_partitions.wait_for_logs(request.partitions)
             return answer_of_replicas(self._manager, request)
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{type(request).__name__} is not a request for this stream")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{type(request).__name__} is not a request for this stream")
 
-    async def _timed(self, api: str, answer: Callable[[], Awaitable[Answer]]) -> Answer:
+    async def _timed(self, api: str, answer: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
         started_s = self._manager.clock.monotonic()
         try:
             return await answer()
-        except Refused as refused:
+        except ApiError as refused:
             return ErrorResponse(refused.error, str(refused)), []
         finally:
             self._metrics.answered(api, self._manager.clock.monotonic() - started_s)

@@ -4,22 +4,23 @@ import asyncio
 from collections.abc import Sequence
 from operator import attrgetter
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.file_piece import Content
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, FetchResult
 
 from ..observability.request_metrics import waiting_as
 from ..replication.follower_reads import read_as_follower, read_replica
 from ..replication.partition_reads import read
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from .fetch_pacer import FetchPacer
-from .new_partitions import NewPartitions
+from .new_partitions import NewPartitionWaiter
 
-Answer = tuple[FetchResponse, list[Content]]
+FetchOutput = tuple[FetchResponse, list[Content]]
 
 TURN = 250
 """Number of partitions that are read before other tasks can run."""
@@ -71,9 +72,9 @@ async def fetch(
     manager: ReplicaManager,
     request: FetchRequest,
     polls: LongPolls | None = None,
-    new_partitions: NewPartitions | None = None,
+    new_partitions: NewPartitionWaiter | None = None,
     pacer: FetchPacer | None = None,
-) -> Answer:
+) -> FetchOutput:
     """Answer a consumer's fetch.
 
     The response is sent at once if ``min_bytes`` are available, or if it has an error. Otherwise the fetch waits for
@@ -92,7 +93,7 @@ async def fetch(
 
 async def _read_or_wait(
     manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None, pacer: FetchPacer | None
-) -> Answer:
+) -> FetchOutput:
     is_short = len(request.partitions) < TURN  # then no other task runs during a read
     if is_short and _needs_no_wait(manager, answer := await _read_all(manager, request, pacer), request):
         return answer
@@ -123,7 +124,7 @@ async def _read_or_wait(
     return await _read_all(manager, request, pacer)
 
 
-def _needs_no_wait(manager: ReplicaManager, answer: Answer, request: FetchRequest) -> bool:
+def _needs_no_wait(manager: ReplicaManager, answer: FetchOutput, request: FetchRequest) -> bool:
     return request.max_wait_ms == 0 or _is_complete(manager, answer, request)
 
 
@@ -135,7 +136,7 @@ def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> l
     return watched
 
 
-async def _read_all(manager: ReplicaManager, request: FetchRequest, pacer: FetchPacer | None) -> Answer:
+async def _read_all(manager: ReplicaManager, request: FetchRequest, pacer: FetchPacer | None) -> FetchOutput:
     if pacer is not None and pacer.is_busy:
         with waiting_as("queue"):
             await pacer.wait()
@@ -163,7 +164,7 @@ def _read_one(
 ) -> tuple[FetchResult, Content]:
     try:
         replica = manager.require(asked.topic_id, asked.partition)
-    except Refused as refused:
+    except ApiError as refused:
         leader, epoch = manager.leader_of(asked.topic_id, asked.partition)
         return FetchResult(
             topic_id=asked.topic_id,
@@ -187,7 +188,7 @@ def _read_one(
     return result, data
 
 
-def _is_complete(manager: ReplicaManager, answer: Answer, request: FetchRequest) -> bool:
+def _is_complete(manager: ReplicaManager, answer: FetchOutput, request: FetchRequest) -> bool:
     results = answer[0].partitions
     if not request.partitions or not request.min_bytes:
         return True  # Kafka's consumers close their fetch session with such a request

@@ -3,52 +3,54 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
+from ottla.protocol.committed_offsets import (
+    OffsetCommitRequest,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetFetchRequest,
+)
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    CLASSIC,
-    CONSUMER,
-    AlterShareOffsetsRequest,
+from ottla.protocol.features import STREAMS_GROUPS_LEVEL
+from ottla.protocol.group_admin import (
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
-    ConsumerGroupHeartbeatRequest,
     Coordinator,
     DeletedGroup,
     DeleteGroupsRequest,
     DeleteGroupsResponse,
-    DeleteShareOffsetsRequest,
     DescribedConsumer,
     DescribedConsumerGroup,
     DescribedGroup,
     DescribedMember,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
-    DescribeShareOffsetsRequest,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
-    GroupRequest,
-    GroupResponse,
-    HeartbeatRequest,
-    JoinGroupRequest,
-    LeaveGroupRequest,
     ListGroupsRequest,
     ListGroupsResponse,
-    OffsetCommitRequest,
-    OffsetDeleteRequest,
-    OffsetDeleteResponse,
-    OffsetFetchRequest,
-    OpenQueueRequest,
-    OpenQueueResponse,
+)
+from ottla.protocol.group_fields import CLASSIC, CONSUMER
+from ottla.protocol.groups import GroupRequest, GroupResponse
+from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    DeleteShareOffsetsRequest,
+    DescribedShareGroup,
+    DescribeShareOffsetsRequest,
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
     ShareGroupHeartbeatRequest,
+)
+from ottla.protocol.streams_groups import (
+    DescribedStreamsGroup,
     StreamsGroupDescribeRequest,
     StreamsGroupDescribeResponse,
     StreamsGroupHeartbeatRequest,
     StreamsGroupHeartbeatResponse,
-    SyncGroupRequest,
 )
-from ottla.protocol.share_groups import DescribedShareGroup
-from ottla.protocol.streams_groups import DescribedStreamsGroup
 from ottla.raft.metadata.levels import level_to_use
 
 from ..control.controller_channel import ControllerUnavailable
@@ -57,26 +59,23 @@ from ..group.classic_state import ClassicGroup
 from ..group.consumer_state import ConsumerGroupState
 from ..group.consumer_target import assignor_of
 from ..group.coordinator import GroupCoordinator, why_illegal_id
-from ..group.hosted import HostedShard
+from ..group.hosted import GroupCoordinatorContext
 from ..group.internal_topic import INTERNAL_TOPIC, leaderless
-from ..group.outcome import GroupRefused, Outcome
+from ..group.outcome import GroupResult
 from ..group.progress import GroupProgress, progress_of
 from ..group.refusals import DirectRequest, refusal
 from ..group.share.describe import describe as describe_share_group
 from ..group.share.service import ShareService
 from ..group.share.state import ShareGroupState
-from ..group.streams.internal_topics import CreateTopic, create_missing
+from ..group.streams.internal_topics import SendCreateTopic, create_missing
 from ..group.streams.state import StreamsGroupState
-from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
-from ..txn.joining import Join, join_transaction
+from ..txn.joining import AddPartitions, join_transaction
 from .committed_offsets import fetch_in_steps
 
 BARRIER_S = 5.0
 """How long an OffsetFetch waits for the confirmation that this broker is still the coordinator."""
 
-STREAMS_LEVEL = 2
-"""The cluster's level from which on it has streams groups."""
 
 T = TypeVar("T")
 
@@ -86,7 +85,7 @@ class GroupsApi:
 
     ``barrier`` returns a metadata index that covers everything committed before, and ``wait_applied`` waits until this
     node has applied it. ``join`` asks the coordinator of a transaction. ``create_topic`` creates the internal topics of
-    streams groups. ``prepare_queue`` is called before a group is made ready for workers, and raises Refused.
+    streams groups. ``prepare_queue`` is called before a group is made ready for workers, and raises ApiError.
     """
 
     def __init__(
@@ -96,8 +95,8 @@ class GroupsApi:
         coordinator: GroupCoordinator,
         barrier: Callable[[float], Awaitable[int]],
         wait_applied: Callable[[int, float], Awaitable[None]],
-        join: Join,
-        create_topic: CreateTopic,
+        join: AddPartitions,
+        create_topic: SendCreateTopic,
         prepare_queue: Callable[[OpenQueueRequest], Awaitable[None]] | None = None,
     ) -> None:
         self._manager = manager
@@ -154,7 +153,7 @@ class GroupsApi:
                 try:
                     if self._prepare_queue is not None:
                         await self._prepare_queue(request)
-                except Refused as refused:
+                except ApiError as refused:
                     return OpenQueueResponse(refused.error, str(refused))
                 return await self._share.answer(request)
             case DeleteGroupsRequest():
@@ -164,7 +163,7 @@ class GroupsApi:
                 return await self._of_one(request)
 
     async def progress(self, groups_max: int, offsets_max: int) -> list[GroupProgress]:
-        """Return the groups that this broker is confirmed to coordinate, up to these limits. Raises GroupRefused."""
+        """Return the groups that this broker is confirmed to coordinate, up to these limits. Raises ApiError."""
         if not any(shard.state.groups or len(shard.state.offsets) for shard in self._coordinator.shards()):
             return []
         await self._still_coordinator()
@@ -181,7 +180,7 @@ class GroupsApi:
             return Coordinator(group_id, ErrorCode.INVALID_GROUP_ID, message=reason)
         try:
             topic = await self._coordinator.require_topic()
-        except Refused as refused:
+        except ApiError as refused:
             return Coordinator(group_id, ErrorCode.COORDINATOR_NOT_AVAILABLE, message=str(refused))
         leader = self._coordinator.place_of(group_id, topic).leader
         broker = None if leader is None else self._manager.image.brokers.get(leader)
@@ -199,10 +198,13 @@ class GroupsApi:
         try:
             if isinstance(request, OffsetFetchRequest):
                 await self._still_coordinator()
-            if isinstance(request, StreamsGroupHeartbeatRequest) and level_to_use(self._manager.image) < STREAMS_LEVEL:
-                raise GroupRefused(
+            if (
+                isinstance(request, StreamsGroupHeartbeatRequest)
+                and level_to_use(self._manager.image) < STREAMS_GROUPS_LEVEL
+            ):
+                raise ApiError(
                     ErrorCode.UNSUPPORTED_VERSION,
-                    f"streams groups need a cluster of level {STREAMS_LEVEL}: ottla upgrade finalize",
+                    f"streams groups need a cluster of level {STREAMS_GROUPS_LEVEL}: ottla upgrade finalize",
                 )
             shard = self._coordinator.shard_of(request.group_id, may_be_empty=_only_offsets(request))
             if isinstance(request, OffsetFetchRequest):
@@ -211,7 +213,7 @@ class GroupsApi:
                 # No other task may run between this and the append in ``shard.answer``.
                 retry = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
                 await join_transaction(self._join, shard.replica, request.transaction, retry=retry)
-        except (GroupRefused, Refused) as refused:
+        except ApiError as refused:
             return refusal(request, refused.error, str(refused))
 
         async def answer(some: DirectRequest) -> GroupResponse:
@@ -222,7 +224,7 @@ class GroupsApi:
         return await answer(request)
 
     async def _still_coordinator(self) -> None:
-        """Raise GroupRefused unless this broker is confirmed as the present coordinator.
+        """Raise ApiError unless this broker is confirmed as the present coordinator.
 
         A deposed coordinator that does not know of its successor must not return committed offsets, since the successor
         may have newer ones. Commits need no such check: the partition's leader epoch fences them.
@@ -230,12 +232,12 @@ class GroupsApi:
         try:
             await self._wait_applied(await self._barrier(BARRIER_S), BARRIER_S)
         except (ControllerUnavailable, TimeoutError) as error:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE,
                 f"this broker cannot confirm that it is still the coordinator: {error}",
             ) from error
 
-    def _decide(self, shard: HostedShard, request: DirectRequest, waiter: object) -> Outcome:
+    def _decide(self, shard: GroupCoordinatorContext, request: DirectRequest, waiter: object) -> GroupResult:
         clock, state = self._coordinator.clock, shard.state
         now_s, now_ms = clock.monotonic(), clock.now_ms()
         match request:
@@ -276,19 +278,21 @@ class GroupsApi:
             leaderless(self._manager.image, INTERNAL_TOPIC),
         )
 
-    def _described(self, group_id: str, describe: Callable[[HostedShard, str], T], failed: Callable[..., T]) -> T:
+    def _described(
+        self, group_id: str, describe: Callable[[GroupCoordinatorContext, str], T], failed: Callable[..., T]
+    ) -> T:
         try:
             return describe(self._coordinator.shard_of(group_id, may_be_empty=True), group_id)
-        except GroupRefused as refused:
+        except ApiError as refused:
             return failed(group_id, refused.error, message=str(refused))
 
     @staticmethod
-    def _describe_classic(shard: HostedShard, group_id: str) -> DescribedGroup:
+    def _describe_classic(shard: GroupCoordinatorContext, group_id: str) -> DescribedGroup:
         group = shard.state.groups.get(group_id)
         if group is None and group_id in shard.state.offsets:
             return DescribedGroup(group_id, ErrorCode.NONE, "Empty")
         if not isinstance(group, ClassicGroup):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no {CLASSIC} group {group_id}")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no {CLASSIC} group {group_id}")
         members = tuple(
             DescribedMember(
                 m.member_id, m.instance_id, m.client_id, m.metadata(group.protocol), m.assignment, m.client_host
@@ -306,10 +310,10 @@ class GroupsApi:
         )
 
     @staticmethod
-    def _describe_consumer(shard: HostedShard, group_id: str) -> DescribedConsumerGroup:
+    def _describe_consumer(shard: GroupCoordinatorContext, group_id: str) -> DescribedConsumerGroup:
         group = shard.state.groups.get(group_id)
         if not isinstance(group, ConsumerGroupState):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id}")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id}")
         members = tuple(
             DescribedConsumer(
                 member_id=member_id,
@@ -337,17 +341,17 @@ class GroupsApi:
         )
 
     @staticmethod
-    def _describe_streams(shard: HostedShard, group_id: str) -> DescribedStreamsGroup:
+    def _describe_streams(shard: GroupCoordinatorContext, group_id: str) -> DescribedStreamsGroup:
         group = shard.state.groups.get(group_id)
         if not isinstance(group, StreamsGroupState):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no streams group {group_id}")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no streams group {group_id}")
         return shard.state.streams.describe(group)
 
     @staticmethod
-    def _describe_share(shard: HostedShard, group_id: str) -> DescribedShareGroup:
+    def _describe_share(shard: GroupCoordinatorContext, group_id: str) -> DescribedShareGroup:
         group = shard.state.groups.get(group_id)
         if not isinstance(group, ShareGroupState):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no share group {group_id}")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no share group {group_id}")
         return describe_share_group(group)
 
     async def _delete(self, group_id: str, validate_only: bool) -> DeletedGroup:
@@ -356,12 +360,12 @@ class GroupsApi:
             shard = self._coordinator.shard_of(group_id, may_be_empty=True)
             if not validate_only and isinstance(shard.state.groups.get(group_id), ShareGroupState):
                 return DeletedGroup(group_id, await self._share.delete(group_id))
-        except GroupRefused as refused:
+        except ApiError as refused:
             return DeletedGroup(group_id, refused.error)
 
-        def decide(waiter: Any) -> Outcome:
+        def decide(waiter: Any) -> GroupResult:
             records = shard.state.delete(group_id)
-            return Outcome([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+            return GroupResult([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
 
         response = await shard.answer(request, decide)
         assert isinstance(response, OffsetDeleteResponse)

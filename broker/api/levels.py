@@ -3,17 +3,12 @@
 from collections.abc import Callable
 from pathlib import Path
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
+from ottla.protocol.admin import ConfigsAltered, MetadataSaved, RetireNodeRequest, SaveMetadataRequest, SetLevelRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    ConfigsAltered,
-    MetadataSaved,
-    RetireNodeRequest,
-    SaveMetadataRequest,
-    SetLevelRequest,
-)
 from ottla.raft.consensus.snapshot import SnapshotMeta, encode_snapshot
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.metadata.commands import Command, RetireNode, SetLevel
@@ -21,19 +16,18 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_codec import image_pieces
 from ottla.raft.metadata.results import Refused as QuorumRefused, decode_result
 
-from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
-from .quorum_door import QuorumDoor
+from .quorum_door import ControllerClient
 
 
-class LevelsApi:
+class FeatureLevelsApi:
     """``directory`` is the node's data directory, and ``term`` returns the quorum's term."""
 
     def __init__(
         self,
         *,
         manager: ReplicaManager,
-        door: QuorumDoor,
+        door: ControllerClient,
         controller: Controller,
         storage: Storage,
         directory: Path,
@@ -49,7 +43,7 @@ class LevelsApi:
         self._run_blocking = run_blocking
 
     async def save(self, request: SaveMetadataRequest) -> MetadataSaved:
-        """Save this node's metadata as a snapshot file. Raises Refused: KAFKA_STORAGE_ERROR.
+        """Save this node's metadata as a snapshot file. Raises ApiError: KAFKA_STORAGE_ERROR.
 
         Only the user who runs the node can read the file, because it has the keys by which passwords are checked.
         """
@@ -59,11 +53,11 @@ class LevelsApi:
         try:
             await self._run_blocking(lambda: write_atomically(self._storage, path, data))
         except OSError as error:
-            raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} cannot be written: {error.strerror}") from error
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} cannot be written: {error.strerror}") from error
         return MetadataSaved(str(path), image.index)
 
     async def read(self) -> tuple[int, bytes]:
-        """Return the newest metadata with its index, as the content of such a file. Raises Refused."""
+        """Return the newest metadata with its index, as the content of such a file. Raises ApiError."""
         await self._door.catch_up()
         image = self._manager.image
         return image.index, await self._encoded(image)
@@ -80,15 +74,15 @@ class LevelsApi:
         """
         submitted = await self._controller.submit(Command(0, None, SetLevel(request.level, request.without)))
         if submitted.outcome is SubmitOutcome.NOT_CONTROLLER:
-            raise Refused(ErrorCode.NOT_CONTROLLER, "another node leads the metadata quorum")
+            raise ApiError(ErrorCode.NOT_CONTROLLER, "another node leads the metadata quorum")
         if submitted.outcome is not SubmitOutcome.OK or submitted.result is None or submitted.index is None:
-            raise Refused(ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum did not decide in time; try again")
+            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum did not decide in time; try again")
         result = decode_result(submitted.result)
         if isinstance(result, QuorumRefused):
-            raise Refused(ErrorCode.named(result.code), result.message)
+            raise ApiError(ErrorCode.named(result.code), result.message)
         return ConfigsAltered(submitted.index)
 
     async def retire(self, request: RetireNodeRequest) -> ConfigsAltered:
-        """Remove a stopped node without replicas from the cluster. Raises Refused."""
+        """Remove a stopped node without replicas from the cluster. Raises ApiError."""
         _, index = await self._door.decide(RetireNode(request.broker), request.change_id)
         return ConfigsAltered(index)

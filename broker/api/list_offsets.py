@@ -5,10 +5,11 @@ Only its leader answers.
 
 import asyncio
 
+from ottla.broker.errors import ApiError
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.offsets import (
     AT_TIME,
     EARLIEST,
     LATEST,
@@ -21,10 +22,10 @@ from ottla.protocol.records import (
 
 from ..replication.partition_leader import PartitionLeader
 from ..replication.partition_reads import check_epoch
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .new_partitions import NewPartitions
-from .time_lookup import Found, first_at_time, newest_time
+from .new_partitions import NewPartitionWaiter
+from .time_lookup import TimestampAndOffset, first_at_time, newest_time
 
 TURN = 256
 
@@ -40,7 +41,7 @@ async def list_offsets(manager: ReplicaManager, request: ListOffsetsRequest) -> 
 
 
 async def list_offsets_when_open(
-    manager: ReplicaManager, request: ListOffsetsRequest, new_partitions: NewPartitions
+    manager: ReplicaManager, request: ListOffsetsRequest, new_partitions: NewPartitionWaiter
 ) -> ListOffsetsResponse:
     """Answer each query as soon as its own log is open.
 
@@ -74,7 +75,7 @@ async def _answer(manager: ReplicaManager, query: OffsetQuery, committed: bool) 
         end = leader.high_watermark
         end = replica.log.last_stable_offset(end) if committed else end
         found = await _find(manager, replica, leader, query, end)
-    except Refused as refused:
+    except ApiError as refused:
         return _refusal(manager, query, refused.error, str(refused))
     except LogError as error:
         return _refusal(manager, query, ErrorCode.named(error.code), str(error))
@@ -97,19 +98,19 @@ def _refusal(manager: ReplicaManager, query: OffsetQuery, error: ErrorCode, mess
 
 async def _find(
     manager: ReplicaManager, replica: Replica, leader: PartitionLeader, query: OffsetQuery, end: Offset
-) -> Found | None:
-    """Return the record that a query means, in a log that ends at ``end``. Raises Refused, LogError."""
+) -> TimestampAndOffset | None:
+    """Return the record that a query means, in a log that ends at ``end``. Raises ApiError, LogError."""
     if query.position == EARLIEST:
-        return Found(replica.log.log_start_offset, None)
+        return TimestampAndOffset(replica.log.log_start_offset, None)
     if query.position == LATEST:
         _check_end(leader)
-        return Found(end, None)
+        return TimestampAndOffset(end, None)
     if query.position == AT_TIME and query.timestamp_ms is not None:
         found = await first_at_time(replica, end, query.timestamp_ms, manager.run_blocking)
     elif query.position == MAX_TIME:
         found = await newest_time(replica, end, manager.run_blocking)
     else:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{query.position!r} is not earliest, latest, max_time or a time")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{query.position!r} is not earliest, latest, max_time or a time")
     if found is None:
         _check_end(leader)  # a record at this time may be committed, but not visible yet
     return found
@@ -117,6 +118,6 @@ async def _find(
 
 def _check_end(leader: PartitionLeader) -> None:
     if not leader.latest_is_known:
-        raise Refused(
+        raise ApiError(
             ErrorCode.OFFSET_NOT_AVAILABLE, "the new leader has not yet committed the records of earlier leader epochs"
         )

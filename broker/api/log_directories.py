@@ -5,12 +5,14 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from ottla.broker.errors import ApiError
 from ottla.log.directory.log_move import check_room
 from ottla.log.directory.manager import LogManager
 from ottla.log.environment.turns import in_turns
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import DIRECTORY_MOVES_LEVEL
 from ottla.protocol.replicas import (
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
@@ -23,12 +25,9 @@ from ottla.protocol.replicas import (
 from ottla.raft.metadata.levels import level_to_use
 
 from ..replication.directory_moves import DirectoryMoves
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..security.audit import Audit
-
-LEVEL = 2
-"""A release of level 1 would take the two directories of an interrupted move for two logs."""
 
 
 class LogDirectoriesApi:
@@ -69,18 +68,18 @@ class LogDirectoriesApi:
         return DescribeLogDirsResponse((*directories, *broken))
 
     async def alter(self, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse:
-        """Begin or cancel moves, with one result for each in order. Raises Refused below level 2."""
-        if level_to_use(self._manager.image) < LEVEL:
-            raise Refused(
+        """Begin or cancel moves, with one result for each in order. Raises ApiError below level 2."""
+        if level_to_use(self._manager.image) < DIRECTORY_MOVES_LEVEL:
+            raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"moves between log directories need a cluster of level {LEVEL}: ottla upgrade finalize",
+                f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: ottla upgrade finalize",
             )
         results = []
         async for some in in_turns(request.replicas):
             for asked in some:
                 try:
                     results.append(await self._alter(asked, request.validate_only))
-                except Refused as refused:
+                except ApiError as refused:
                     results.append(ReplicaDirectoryResult(asked.topic, asked.partition, refused.error, str(refused)))
         return AlterReplicaLogDirsResponse(tuple(results))
 
@@ -92,7 +91,7 @@ class LogDirectoriesApi:
         home, wish = self._logs.home_of(replica.name), self._moves.pending(replica)
         assert home is not None
         if target is None and wish is None:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
                 f"node {self._manager.local} is not moving it to another directory; it is in {home.path}",
             )
@@ -110,16 +109,16 @@ class LogDirectoriesApi:
         state = None if topic is None else manager.image.partition(topic.topic_id, asked.partition)
         if topic is None or state is None:
             # Kafka's tool repeats the request after this code, while the broker has not heard of the partition yet.
-            raise Refused(ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} knows no such partition")
+            raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} knows no such partition")
         key = TopicIdPartition(topic.topic_id, asked.partition)
         if (replica := manager.find(key)) is not None:
             return replica
         if key in manager.offline:
-            raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, f"the replica is offline: {manager.offline[key]}")
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"the replica is offline: {manager.offline[key]}")
         if manager.local in state.replicas:
-            raise Refused(ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} is opening its log; try again")
+            raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} is opening its log; try again")
         nodes = ",".join(map(str, state.replicas))
-        raise Refused(
+        raise ApiError(
             ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} has no replica of it; these have: {nodes}"
         )
 
@@ -132,12 +131,12 @@ class LogDirectoriesApi:
         if path is None:
             what = "is not a log directory" if asked.is_absolute() else "is a relative path, and not a log directory"
             known = ", ".join(map(str, paths))
-            raise Refused(
+            raise ApiError(
                 ErrorCode.LOG_DIR_NOT_FOUND, f"{text[:300]!r} {what} of node {node}; its log.dirs are {known}"
             )
         problem = self._logs.broken.get(path) or managers[path].failed
         if problem is not None:
-            raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} of node {node} is out of service: {problem}")
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} of node {node} is out of service: {problem}")
         return managers[path]
 
     async def _check_room(self, replica: Replica, target: LogManager) -> None:
@@ -147,4 +146,4 @@ class LogDirectoriesApi:
         try:
             await self._manager.run_blocking(partial(check_room, target, replica.log.size_bytes))
         except (LogError, OSError) as error:
-            raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error

@@ -3,21 +3,16 @@
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    BrokerEndpoint,
-    CreateTopicRequest,
-    MetadataRequest,
-    MetadataResponse,
-    TopicMetadata,
-)
+from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Broker, MetadataImage, Topic
 from ottla.raft.metadata.topic_rules import why_illegal_name
 
 from ..control.controller_channel import ControllerUnavailable
-from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
-from .packed_topics import PackedTopics, describe_topic
+from .packed_topics import EncodedTopicCache, describe_topic
 from .topics import TopicsApi
 
 INDEX_WAIT_S = 5.0
@@ -47,39 +42,39 @@ class MetadataApi:
         self._wait_applied = wait_applied
         self._barrier = barrier
         self._auto_create = auto_create
-        self._packed = PackedTopics()
+        self._packed = EncodedTopicCache()
 
     async def metadata(self, request: MetadataRequest, *, packed: bool = False) -> MetadataResponse:
         """Return the cluster's metadata, and create missing topics if the request and the settings allow it.
 
         ``packed`` is for a caller that only encodes the response: its topics are then bytes that clients share.
-        Raises Refused if this node does not reach the requested metadata index in time.
+        Raises ApiError if this node does not reach the requested metadata index in time.
         """
         wanted = request.min_metadata_index
         if request.current:
             try:
                 wanted = max(wanted, await self._barrier(INDEX_WAIT_S))
             except ControllerUnavailable as unavailable:
-                raise Refused(ErrorCode.REQUEST_TIMED_OUT, str(unavailable)) from None
+                raise ApiError(ErrorCode.REQUEST_TIMED_OUT, str(unavailable)) from None
         if wanted > self._manager.image.index:
             try:
                 await self._wait_applied(wanted, INDEX_WAIT_S)
             except TimeoutError:
-                raise Refused(
+                raise ApiError(
                     ErrorCode.REQUEST_TIMED_OUT, "this node does not have the requested metadata yet; try another one"
                 ) from None
         failures = await self._create_missing(request)
         return self._response(request, self._manager.image, failures, self._packed.pack if packed else describe_topic)
 
-    async def _create_missing(self, request: MetadataRequest) -> dict[str, Refused]:
-        failures: dict[str, Refused] = {}
+    async def _create_missing(self, request: MetadataRequest) -> dict[str, ApiError]:
+        failures: dict[str, ApiError] = {}
         if not (self._auto_create and request.allow_auto_create) or request.topics is None:
             return failures
         for name in request.topics:
             if name not in self._manager.image.topics:
                 try:
                     await self._topics.create(CreateTopicRequest(name), auto_created=True)
-                except Refused as refused:
+                except ApiError as refused:
                     failures[name] = refused
                     if refused.error is ErrorCode.REQUEST_TIMED_OUT:
                         break  # there is no controller, and each further topic would wait as long
@@ -89,7 +84,7 @@ class MetadataApi:
         self,
         request: MetadataRequest,
         image: MetadataImage,
-        failures: dict[str, Refused],
+        failures: dict[str, ApiError],
         describe: Callable[[Topic], Any],
     ) -> MetadataResponse:
         leader, term = self._quorum()
@@ -108,7 +103,7 @@ class MetadataApi:
         )
 
 
-def _missing(name: str, failure: Refused | None) -> TopicMetadata:
+def _missing(name: str, failure: ApiError | None) -> TopicMetadata:
     if failure is not None:
         return TopicMetadata(failure.error, name, None, message=str(failure))
     if (reason := why_illegal_name(name)) is not None:

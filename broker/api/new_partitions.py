@@ -12,7 +12,7 @@ from typing import Protocol
 
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ProduceResult
+from ottla.protocol.produce import ProduceResult
 
 from ..replication.replica_manager import ReplicaManager
 
@@ -26,14 +26,14 @@ OPEN_WAIT_S = 10.0
 _UNKNOWN = (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
 
-class OfPartition(Protocol):
+class PartitionData(Protocol):
     """The part of any request or response that concerns one partition."""
 
     topic_id: TopicId
     partition: int
 
 
-class NewPartitions:
+class NewPartitionWaiter:
     """Waits until this broker knows new partitions, and has opened its logs of them."""
 
     def __init__(self, manager: ReplicaManager) -> None:
@@ -61,7 +61,7 @@ class NewPartitions:
         """Wait until this broker knows the partitions that a read names."""
         await self._wait_until_known(partitions, READ_WAIT_S)
 
-    def missing(self, partitions: Iterable[OfPartition]) -> list[TopicIdPartition]:
+    def missing(self, partitions: Iterable[PartitionData]) -> list[TopicIdPartition]:
         """Return those partitions of which this broker has no replica yet."""
         keys = (TopicIdPartition(each.topic_id, each.partition) for each in partitions)
         return [key for key in keys if key not in self._manager.replicas]
@@ -74,7 +74,7 @@ class NewPartitions:
                     await self._next_change()
         await self._until_open(keys)
 
-    async def wait_for_logs(self, partitions: Iterable[OfPartition]) -> bool:
+    async def wait_for_logs(self, partitions: Iterable[PartitionData]) -> bool:
         """Wait for the logs of those partitions that this broker is about to lead. Returns whether there were any."""
         keys = (TopicIdPartition(each.topic_id, each.partition) for each in partitions)
         opening = list(filter(self._manager.is_opening, keys))

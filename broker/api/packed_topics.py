@@ -3,14 +3,14 @@
 import msgspec
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import PartitionMetadata, TopicMetadata
+from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 from ottla.raft.metadata.image import ANY_REPLICA, Topic
 
 PACKED_BYTES_MAX = 8 << 20
 """Limit of the kept bytes. A partition takes about 20, so they suffice for more than a cluster may have."""
 
 
-class PackedTopics:
+class EncodedTopicCache:
     """The bytes of each topic, made anew only after the topic has changed."""
 
     def __init__(self) -> None:

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterable
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import TopicId
-from ottla.protocol.dry_runs import ValidateRequest
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     AlterPartitionReassignmentsRequest,
     ConfigsAltered,
     DescribeReplicasRequest,
@@ -17,6 +16,8 @@ from ottla.protocol.records import (
     ReplicaProgress,
     ReplicasResult,
 )
+from ottla.protocol.dry_runs import ValidateRequest
+from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import (
     AlterPartitionReassignments,
     Body,
@@ -28,26 +29,26 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.results import PartitionsChanged
 
 from ..replication.partition_leader import PartitionLeader
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .quorum_door import QuorumDoor
+from .quorum_door import ControllerClient
 
 
 class PartitionsApi:
     """Answers once the quorum has committed the change. ``describe`` and the metadata show its progress."""
 
-    def __init__(self, *, manager: ReplicaManager, door: QuorumDoor) -> None:
+    def __init__(self, *, manager: ReplicaManager, door: ControllerClient) -> None:
         self._manager = manager
         self._door = door
 
     async def reassign(self, request: AlterPartitionReassignmentsRequest) -> PartitionsChangedResponse:
-        """Start or cancel reassignments. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+        """Start or cancel reassignments. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""
         ids = await self._ids(move.topic for move in request.moves)
         changes = tuple(Reassignment(ids[move.topic], move.partition, move.replicas) for move in request.moves)
         return await self._decide(AlterPartitionReassignments(changes), ids, request)
 
     async def elect(self, request: ElectLeadersRequest) -> PartitionsChangedResponse:
-        """Elect leaders, preferred or unclean ones. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+        """Elect leaders, preferred or unclean ones. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""
         ids = await self._ids(place.topic for place in request.partitions)
         elections = tuple(Election(ids[place.topic], place.partition) for place in request.partitions)
         return await self._decide(ElectLeaders(elections, request.unclean, request.leader), ids, request)
@@ -55,7 +56,7 @@ class PartitionsApi:
     async def drain(self, request: DrainBrokerRequest) -> ConfigsAltered:
         """Drain a broker, so that it leads only partitions without another candidate, or end this.
 
-        Raises Refused: BROKER_ID_NOT_REGISTERED.
+        Raises ApiError: BROKER_ID_NOT_REGISTERED.
         """
         body = SetDrained(request.broker, request.drained)
         _, index = await self._door.decide(body, request.change_id, validate_only=isinstance(request, ValidateRequest))
@@ -72,7 +73,7 @@ class PartitionsApi:
                 # The first lookup waits for the quorum, so this image is recent enough for the others.
                 known = self._manager.image.topics.get(name) if ids else await self._door.topic(name)
                 if known is None:
-                    raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+                    raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
                 ids[name] = known.topic_id
         return ids
 
@@ -93,7 +94,7 @@ class PartitionsApi:
         try:
             replica = self._manager.require(topic_id, partition)
             return _described(replica, replica.require_leader())
-        except Refused as refused:
+        except ApiError as refused:
             return ReplicasResult(topic_id, partition, refused.error, str(refused))
 
 

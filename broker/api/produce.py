@@ -3,10 +3,11 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import AUDIT_TOPIC
-from ottla.protocol.records import (
+from ottla.protocol.produce import (
     ACKS_ALL,
     ACKS_LEADER,
     ACKS_NONE,
@@ -18,15 +19,15 @@ from ottla.protocol.records import (
 from ottla.wire.deadlines import Deadlines
 
 from ..group.internal_topic import is_internal
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .batch_gate import BatchGate
-from .produce_wait import WAIT_S_MAX as WAIT_S_MAX, BegunProduce
+from .batch_gate import BatchValidator
+from .produce_wait import WAIT_S_MAX as WAIT_S_MAX, DelayedProduce
 from .record_sampling import BatchSource
-from .transaction_gate import TransactionGate
+from .transaction_gate import TransactionVerifier
 
 
-class PendingProduce(BegunProduce):
+class PendingProduce(DelayedProduce):
     """One Produce request. Its results arrive as the partitions commit its batches.
 
     A node may write the audit log (``by_node``). ``may_be_forgotten``: the producer cannot start again if the broker no
@@ -36,11 +37,11 @@ class PendingProduce(BegunProduce):
     def __init__(
         self,
         manager: ReplicaManager,
-        gate: BatchGate,
+        gate: BatchValidator,
         request: ProduceRequest,
         source: BatchSource,
         *,
-        transactions: TransactionGate | None = None,
+        transactions: TransactionVerifier | None = None,
         may_be_forgotten: bool = False,
         by_node: bool = False,
     ) -> None:
@@ -71,7 +72,7 @@ class PendingProduce(BegunProduce):
             target = targets[index]
             try:
                 replica = self._replica_for(target, named)
-            except Refused as refused:
+            except ApiError as refused:
                 self.has_refused = True
                 self._results[index] = self._refusal(target, refused.error, str(refused))
                 continue
@@ -103,24 +104,24 @@ class PendingProduce(BegunProduce):
 
     @property
     def failed(self) -> bool:
-        """See BegunProduce.failed."""
+        """See DelayedProduce.failed."""
         return any(result is not None and result.error for result in self._results)
 
     def _replica_for(self, target: ProducePartition, named: set[Replica]) -> Replica:
         if self._request.acks not in (ACKS_NONE, ACKS_LEADER, ACKS_ALL):
-            raise Refused(ErrorCode.INVALID_REQUIRED_ACKS, f"acks is {self._request.acks}; use -1 (all), 0 or 1")
+            raise ApiError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks is {self._request.acks}; use -1 (all), 0 or 1")
         replica = self._manager.require(target.topic_id, target.partition)
         if is_internal(replica.name.topic) and not (self._by_node and replica.name.topic == AUDIT_TOPIC):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{replica.name.topic} is an internal topic: only the cluster writes to it",
             )
         if replica in named:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"{replica.name} is in the request twice")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{replica.name} is in the request twice")
         named.add(replica)
         return replica
 
-    def _passed(self, index: int, target: ProducePartition, replica: Replica, outcome: memoryview | Refused) -> None:
+    def _passed(self, index: int, target: ProducePartition, replica: Replica, outcome: memoryview | ApiError) -> None:
         """Append a batch that the gate let through, or note why it was refused.
 
         A batch of a transaction must pass a second gate. This may happen after the request has timed out. The batch is
@@ -134,7 +135,7 @@ class PendingProduce(BegunProduce):
             self._settle(index, target, replica, batch, refused)
 
     def _settle(
-        self, index: int, target: ProducePartition, replica: Replica, batch: memoryview, refused: Refused | None
+        self, index: int, target: ProducePartition, replica: Replica, batch: memoryview, refused: ApiError | None
     ) -> None:
         self.deferred -= 1
         replica.traffic.batches += 1
@@ -144,7 +145,7 @@ class PendingProduce(BegunProduce):
             if self._has_waited:
                 self._authorize(replica, batch)
             self._append_one(index, target, batch, replica)
-        except Refused as why:
+        except ApiError as why:
             replica.traffic.refused_batches += 1
             self._results[index] = self._refused(target, replica, why)
         if not self._waiting and not self.deferred:
@@ -156,10 +157,10 @@ class PendingProduce(BegunProduce):
         in_transaction = name and self._transactions is not None and self._transactions.concerns(batch)
         if in_transaction and not may("write", "transactional-id", name):
             error = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-            raise Refused(error, f"the permission to write with the transactional id {name} was revoked")
+            raise ApiError(error, f"the permission to write with the transactional id {name} was revoked")
         if not may("write", "topic", replica.name.topic):
             error = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-            raise Refused(error, f"the permission to write to {replica.name.topic} was revoked")
+            raise ApiError(error, f"the permission to write to {replica.name.topic} was revoked")
 
     def _append_one(self, index: int, target: ProducePartition, batch: memoryview, replica: Replica) -> None:
         need_all = self._request.acks == ACKS_ALL
@@ -200,7 +201,7 @@ class PendingProduce(BegunProduce):
     # --- response ----------------------------------------------------------------------------------------------------
 
     def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
-        """See BegunProduce.when_done."""
+        """See DelayedProduce.when_done."""
         self._tell = tell
         if not self._waiting and not self.deferred:
             self._finish()
@@ -209,7 +210,7 @@ class PendingProduce(BegunProduce):
         self._deadline = deadlines.add(min(self._request.timeout_ms / 1000, WAIT_S_MAX), self._give_up)
 
     def forget(self) -> None:
-        """See BegunProduce.forget."""
+        """See DelayedProduce.forget."""
         self._over, self._tell = True, None
         if self._deadlines is not None:
             self._deadlines.discard(self._deadline)

@@ -4,11 +4,12 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.wire.deadlines import Deadlines
 
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
 WAIT_S_MAX = 300.0
@@ -25,7 +26,7 @@ _WITH_LOG_START = frozenset(
 """Errors that come with the log start offset, as in Kafka. It tells a producer if retention has deleted its batches."""
 
 
-class BegunProduce(ABC):
+class DelayedProduce(ABC):
     """A Produce request whose batches have been appended, or wait at a gate."""
 
     has_refused = False  # a partition was refused before its batch reached a gate or a log
@@ -71,7 +72,7 @@ class BegunProduce(ABC):
         waited = f"not committed within {self._request.timeout_ms} ms; it may still be committed"
         return self._refusal(target, error, waited)
 
-    def _refused(self, target: ProducePartition, replica: Replica, refused: Refused) -> ProduceResult:
+    def _refused(self, target: ProducePartition, replica: Replica, refused: ApiError) -> ProduceResult:
         """Return the result of a batch that was not appended."""
         result = self._refusal(target, refused.error, str(refused))
         result.record_errors = tuple(refused.record_errors)

@@ -2,19 +2,19 @@
 
 import asyncio
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import InitProducerIdRequest, InitProducerIdResponse
+from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.raft.metadata.commands import AllocateProducerIds
 from ottla.raft.metadata.results import ProducerIdBlock
 
 from ..control.controller_channel import ControllerChannel, ControllerUnavailable
-from ..replication.replica import Refused
 
 BLOCK_SIZE = 1_000
 
 
-class ProducerIds:
+class ProducerIdManager:
     """Gives every producer a unique id. The rest of a block is lost when the node restarts."""
 
     def __init__(self, channel: ControllerChannel, timeout_s: float) -> None:
@@ -25,7 +25,7 @@ class ProducerIds:
         self._refill = asyncio.Lock()
 
     async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """Return a new producer id with epoch 0. Raises Refused if the quorum allocates no block in time."""
+        """Return a new producer id with epoch 0. Raises ApiError if the quorum allocates no block in time."""
         try:
             async with asyncio.timeout(self._timeout_s), self._refill:  # the timeout includes the wait for the lock
                 if self._next == self._end:
@@ -33,7 +33,7 @@ class ProducerIds:
                 self._next += 1
                 return InitProducerIdResponse(ProducerId(self._next - 1), ProducerEpoch(0))
         except TimeoutError:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum allocated no producer ids in time; try again"
             ) from None
 
@@ -41,7 +41,7 @@ class ProducerIds:
         try:
             result, _ = await self._channel.submit(AllocateProducerIds(BLOCK_SIZE), self._timeout_s)
         except ControllerUnavailable as error:
-            raise Refused(ErrorCode.REQUEST_TIMED_OUT, str(error)) from error
+            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, str(error)) from error
         if not isinstance(result, ProducerIdBlock):
-            raise Refused(ErrorCode.BROKER_NOT_AVAILABLE, f"the metadata quorum allocated no producer ids: {result}")
+            raise ApiError(ErrorCode.BROKER_NOT_AVAILABLE, f"the metadata quorum allocated no producer ids: {result}")
         self._next, self._end = result.start, result.start + result.count

@@ -4,6 +4,7 @@ A node knows only its own limit. Replicas are spread evenly, so with equal limit
 node that gets too many replicas nevertheless leaves the last ones closed; see concurrency/file_budget.py.
 """
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import Body, Command
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
@@ -12,7 +13,6 @@ from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.state_machine import decide
 
 from ..concurrency.file_budget import HINT, FileBudget
-from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
 
 
@@ -30,4 +30,4 @@ def check_replica_limit(manager: ReplicaManager, files: FileBudget, body: Body, 
     if count > free:
         files.note_refusal("topic")
         why = f"node {local} would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
-        raise Refused(ErrorCode.POLICY_VIOLATION, f"{why}. {HINT}.")
+        raise ApiError(ErrorCode.POLICY_VIOLATION, f"{why}. {HINT}.")

@@ -1,5 +1,6 @@
 """Requests about the logs of this broker: ends of leader epochs, and active producers."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.replicas import (
@@ -15,7 +16,6 @@ from ottla.protocol.replicas import (
 )
 
 from ..replication.partition_reads import check_epoch
-from ..replication.replica import Refused
 from ..replication.replica_manager import ReplicaManager
 
 
@@ -32,7 +32,7 @@ def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
     try:
         replica = manager.require(query.topic_id, query.partition)
         check_epoch(replica, query.current_leader_epoch)
-    except Refused as refused:
+    except ApiError as refused:
         leader, _ = manager.leader_of(query.topic_id, query.partition)
         return EpochEnd(query.topic_id, query.partition, refused.error, message=str(refused), leader=leader)
     end = replica.log.end_offset_for_epoch(query.leader_epoch)
@@ -44,7 +44,7 @@ def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
 def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> PartitionProducers:
     try:
         replica = manager.require(topic_id, partition)
-    except Refused as refused:
+    except ApiError as refused:
         return PartitionProducers(topic_id, partition, refused.error, message=str(refused))
     newest = {entry.producer_id: entry for entry in replica.log.producers()}  # a producer's last batch comes last
     active = tuple(

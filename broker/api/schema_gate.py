@@ -10,6 +10,7 @@ from uuid import UUID
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
 from ottla.protocol.error_codes import ErrorCode
@@ -17,7 +18,7 @@ from ottla.protocol.schema_framing import PREFIX_SIZE, id_in
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.schema_configs import BY_BOTH, BY_RECORD
 
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 
 VALID_S = 60.0
 VALID_MAX = 10_000
@@ -25,22 +26,22 @@ GUID_MAGIC, GUID_SIZE = 1, 17
 HEADERS = {"key": "__key_schema_id", "value": "__value_schema_id"}
 """Some serializers write a byte 1 and the schema's GUID into a header, and nothing in front of the data."""
 
-What = Literal["key", "value"]
-Ask = Callable[[SchemasRequest], Awaitable[SchemasResponse]]
+RecordPart = Literal["key", "value"]
+SendSchemasRequest = Callable[[SchemasRequest], Awaitable[SchemasResponse]]
 
 
-class Named(NamedTuple):
+class SchemaIdentifier(NamedTuple):
     """The schema that a record names, by number or GUID. None: it names none."""
 
-    what: What
+    what: RecordPart
     schema: int | UUID | None
     offset: int  # of the first such record in its batch
 
 
-def named_in(batch: memoryview, config: LogConfig) -> list[Named]:
+def named_in(batch: memoryview, config: LogConfig) -> list[SchemaIdentifier]:
     """Return the different schemas in a batch. Missing keys and values need none. Raises CorruptBatch."""
     columns = RecordBatch.parse(batch).columns()
-    found: dict[tuple[What, int | UUID | None], Named] = {}
+    found: dict[tuple[RecordPart, int | UUID | None], SchemaIdentifier] = {}
     with_headers = any(columns.headers)
     for what, contents in (("key", columns.keys), ("value", columns.values)):
         if not config.checks_schema_of(what):
@@ -51,17 +52,17 @@ def named_in(batch: memoryview, config: LogConfig) -> list[Named]:
         for number, (data, headers) in enumerate(zip(contents, columns.headers, strict=True)):
             if data is not None:
                 schema = _named(data, headers, HEADERS[what])
-                found.setdefault((what, schema), Named(what, schema, number))  # type: ignore[arg-type]
+                found.setdefault((what, schema), SchemaIdentifier(what, schema, number))  # type: ignore[arg-type]
     return list(found.values())
 
 
-def _named_in_data(what: What, contents: list[bytes | None]) -> Iterator[Named]:
+def _named_in_data(what: RecordPart, contents: list[bytes | None]) -> Iterator[SchemaIdentifier]:
     """Yield the schemas that records without headers name, without a step in Python for each record."""
     prefixes = [None if data is None else data[:PREFIX_SIZE] for data in contents]
     first = dict(zip(reversed(prefixes), range(len(prefixes) - 1, -1, -1), strict=True))
     for prefix, number in first.items():
         if prefix is not None:
-            yield Named(what, _named(prefix, (), ""), number)
+            yield SchemaIdentifier(what, _named(prefix, (), ""), number)
 
 
 def _named(data: bytes, headers: tuple[tuple[str, bytes | None], ...], header: str) -> int | UUID | None:
@@ -72,15 +73,15 @@ def _named(data: bytes, headers: tuple[tuple[str, bytes | None], ...], header: s
     return id_in(data)
 
 
-class SchemaGate:
+class SchemaValidator:
     """``ask`` sends a request to the registry, and ``now_s`` is the time of a clock that never goes back."""
 
-    def __init__(self, ask: Ask, now_s: Callable[[], float]) -> None:
+    def __init__(self, ask: SendSchemasRequest, now_s: Callable[[], float]) -> None:
         self._ask = ask
         self._now_s = now_s
-        self._valid: dict[tuple[str, What, int | UUID], float] = {}
+        self._valid: dict[tuple[str, RecordPart, int | UUID], float] = {}
 
-    def knows(self, replica: Replica, named: list[Named]) -> bool:
+    def knows(self, replica: Replica, named: list[SchemaIdentifier]) -> bool:
         """Return whether all these schemas were found for the topic a moment ago."""
         now_s = self._now_s()
         return all(
@@ -88,7 +89,7 @@ class SchemaGate:
             for each in named
         )
 
-    async def check(self, replica: Replica, named: list[Named]) -> Refused | None:
+    async def check(self, replica: Replica, named: list[SchemaIdentifier]) -> ApiError | None:
         """Return why a batch with these schemas is refused, or None."""
         for each in named:
             where = f"the {each.what} of record {each.offset} in the batch"
@@ -98,7 +99,7 @@ class SchemaGate:
                 continue
             subjects = await self._subjects(each.schema)
             if subjects is None:
-                return Refused(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not answer")
+                return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not answer")
             strategy = getattr(replica.log.config, f"confluent_{each.what}_subject_name_strategy")
             if not any(_fits(subject, replica.name.topic, each.what, strategy) for subject in subjects):
                 return _refused(replica, each, f"{where} has the schema {each.schema}, which {_missing(subjects)}")
@@ -135,7 +136,7 @@ class SchemaGate:
         return msgspec.json.decode(response.body, type=list) if response.status == 200 else None
 
 
-def _fits(subject: str, topic: str, what: What, strategy: str) -> bool:
+def _fits(subject: str, topic: str, what: RecordPart, strategy: str) -> bool:
     """Return whether a record of the topic may have a schema of this subject."""
     if strategy == BY_RECORD:
         return True  # the subject has the name of the record, whatever that is
@@ -146,6 +147,6 @@ def _missing(subjects: list[str]) -> str:
     return f"belongs to {subjects[0]}" if subjects else "is not in the registry"
 
 
-def _refused(replica: Replica, named: Named, why: str) -> Refused:
+def _refused(replica: Replica, named: SchemaIdentifier, why: str) -> ApiError:
     message = f"{replica.name} takes only records with a registered schema: {why}"
-    return Refused(ErrorCode.INVALID_RECORD, message, [(named.offset, message)])
+    return ApiError(ErrorCode.INVALID_RECORD, message, [(named.offset, message)])

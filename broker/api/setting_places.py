@@ -4,7 +4,8 @@ from collections.abc import Iterable
 
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, ConfigTables
 
-from ..config import Settings, in_milliseconds
+from ..config import in_milliseconds
+from ..settings import Settings
 
 
 def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:

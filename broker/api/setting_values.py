@@ -1,5 +1,7 @@
 """Other spellings of a setting's value that Kafka accepts."""
 
+from ottla.protocol.features import CONFIG_TABLES_LEVEL
+
 BOOLEANS = ("true", "false")
 
 
@@ -9,4 +11,4 @@ def spelled(value: str, level: int) -> str:
     Only level 2 needs this. At level 1 the quorum answers as the first release, and from level 3 on it parses values.
     """
     plain = value.strip().lower()
-    return plain if level == 2 and plain in BOOLEANS else value
+    return plain if level == CONFIG_TABLES_LEVEL and plain in BOOLEANS else value

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ottla.log.batch.records import Record, RecordBatch, batches_in
+from ottla.log.batch.batch_format import Record
+from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset
@@ -16,14 +17,16 @@ DECODE_INLINE_BYTES = 64 << 10
 """A larger batch is decoded in an executor, and so is every compressed one, whose size is unknown."""
 
 
-class Found(NamedTuple):
+class TimestampAndOffset(NamedTuple):
     """An offset. ``timestamp_ms`` is the time of its record, or None if the query was not about a record."""
 
     offset: Offset
     timestamp_ms: int | None
 
 
-async def first_at_time(replica: Replica, limit: Offset, timestamp_ms: int, run_blocking: RunBlocking) -> Found | None:
+async def first_at_time(
+    replica: Replica, limit: Offset, timestamp_ms: int, run_blocking: RunBlocking
+) -> TimestampAndOffset | None:
     """Return the first readable record below ``limit`` with this timestamp or a later one. Raises LogError."""
     offset = replica.log.first_batch_at_time(timestamp_ms)
     while offset is not None and offset < limit and (data := replica.log.read(offset, READ_BYTES, limit)):
@@ -40,7 +43,7 @@ async def first_at_time(replica: Replica, limit: Offset, timestamp_ms: int, run_
     return None
 
 
-async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> Found | None:
+async def newest_time(replica: Replica, limit: Offset, run_blocking: RunBlocking) -> TimestampAndOffset | None:
     """Return the first record with the largest timestamp of the log, or None if it is not below ``limit``.
 
     Raises LogError.
@@ -82,15 +85,15 @@ async def _largest_time_left(replica: Replica, limit: Offset, run_blocking: RunB
 
 async def _search(
     batch: RecordBatch, start: Offset, wanted: Callable[[Record], bool], run_blocking: RunBlocking
-) -> Found | None:
-    def search() -> Found | None:
+) -> TimestampAndOffset | None:
+    def search() -> TimestampAndOffset | None:
         try:
             records = batch.records()
         except CorruptBatch:  # a record may be in it, so a reader must begin here, and reports or skips it
-            return Found(max(batch.base_offset, start), batch.max_timestamp)
+            return TimestampAndOffset(max(batch.base_offset, start), batch.max_timestamp)
         for record in records:
             if record.offset >= start and wanted(record):
-                return Found(Offset(record.offset), record.timestamp_ms)
+                return TimestampAndOffset(Offset(record.offset), record.timestamp_ms)
         return None
 
     if batch.size_bytes <= DECODE_INLINE_BYTES and not batch.compression:

@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 
-from ottla.log.environment.chance import Chance, new_id
+from ottla.broker.errors import ApiError
+from ottla.log.environment.chance import RandomSource, new_id
 from ottla.log.model import TopicId
+from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import AUDIT_TOPIC, SCHEMA_TOPIC
-from ottla.protocol.records import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.raft.metadata.commands import (
     Body,
     CreatePartitions,
@@ -20,9 +21,8 @@ from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.results import TopicCreation
 
 from ..group.internal_topic import is_internal
-from ..replication.replica import Refused
 from .later_settings import hint_at_level
-from .quorum_door import QuorumDoor
+from .quorum_door import ControllerClient
 from .setting_values import spelled
 
 _CONTENTS = {
@@ -41,8 +41,8 @@ class TopicsApi:
     def __init__(
         self,
         *,
-        door: QuorumDoor,
-        chance: Chance,
+        door: ControllerClient,
+        chance: RandomSource,
         default_partitions: int,
         default_replication_factor: int | None,
         check_limit: Callable[[Body, int], None] = lambda body, partitions: None,
@@ -54,17 +54,17 @@ class TopicsApi:
         self._default_replication_factor = default_replication_factor
 
     async def create(self, request: CreateTopicRequest, *, auto_created: bool = False) -> TopicChanged:
-        """Create a topic. Raises Refused: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG ..."""
+        """Create a topic. Raises ApiError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG ..."""
         is_restored = request.name == SCHEMA_TOPIC and RESTORE_BACKUP in request.configs
         if is_internal(request.name) and not is_restored:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{request.name} is an internal topic: the brokers create it when they need it",
             )
         return await self._create(request, auto_created)
 
     async def create_internal(self, request: CreateTopicRequest) -> TopicChanged:
-        """Create an internal topic, or return the existing one. Raises Refused."""
+        """Create an internal topic, or return the existing one. Raises ApiError."""
         return await self._create(request, True)
 
     async def _create(self, request: CreateTopicRequest, auto_created: bool) -> TopicChanged:
@@ -94,9 +94,9 @@ class TopicsApi:
         )
 
     async def delete(self, request: DeleteTopicRequest) -> TopicChanged:
-        """Delete a topic. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION."""
+        """Delete a topic. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""
         if is_internal(request.name):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{request.name} cannot be deleted: it stores {_CONTENTS[request.name]}",
             )
@@ -106,10 +106,10 @@ class TopicsApi:
         return TopicChanged(topic.name, topic.topic_id, index)
 
     async def grow(self, request: CreatePartitionsRequest) -> TopicChanged:
-        """Add partitions to a topic. Raises Refused: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS."""
+        """Add partitions to a topic. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS."""
         if is_internal(request.name):
             why = f"it stores {_CONTENTS[request.name]}, and the nodes rely on its number of partitions"
-            raise Refused(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {why}")
+            raise ApiError(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {why}")
         topic = await self._door.topic(request.name)
         seed = self._chance.randbelow(1 << 31)
         body = (

@@ -10,36 +10,37 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from ottla.broker.errors import ApiError
 from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.committed_offsets import TransactionOf
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ACKS_ALL, ProduceRequest
+from ottla.protocol.produce import ACKS_ALL, ProduceRequest
 
-from ..replication.replica import Refused, Replica
-from ..txn.joining import Join, join_transaction
-from ..txn.shared_joins import SharedJoins
+from ..replication.replica import Replica
+from ..txn.joining import AddPartitions, join_transaction
+from ..txn.shared_joins import AddPartitionsManager
 
 _LOW_ATTRIBUTES = 22  # position of the byte with the flags of a batch
 
-Then = Callable[[Refused | None], None]
+OnVerified = Callable[[ApiError | None], None]
 
 
-class _Waiting(NamedTuple):
+class _PendingVerification(NamedTuple):
     request: ProduceRequest
     epoch: ProducerEpoch
-    then: Then
+    then: OnVerified
 
 
-class TransactionGate:
+class TransactionVerifier:
     """Admits the batches of a broker's partitions."""
 
-    def __init__(self, join: Join) -> None:
+    def __init__(self, join: AddPartitions) -> None:
         self._join = join
-        self._shared = SharedJoins(join)
-        self._queues: dict[tuple[Replica, ProducerId], deque[_Waiting]] = {}
+        self._shared = AddPartitionsManager(join)
+        self._queues: dict[tuple[Replica, ProducerId], deque[_PendingVerification]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     @staticmethod
@@ -47,7 +48,7 @@ class TransactionGate:
         """Return whether a batch belongs to a transaction."""
         return len(batch) > _LOW_ATTRIBUTES and batch[_LOW_ATTRIBUTES] & TRANSACTIONAL_BIT != 0
 
-    def admit(self, request: ProduceRequest, replica: Replica, batch: memoryview, then: Then) -> None:
+    def admit(self, request: ProduceRequest, replica: Replica, batch: memoryview, then: OnVerified) -> None:
         """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it never can."""
         producer, epoch = _producer_of(batch)
         if producer is None or epoch is None:
@@ -55,7 +56,7 @@ class TransactionGate:
             return
         if request.acks != ACKS_ALL:
             # Otherwise a commit could include a record that only one replica had.
-            then(Refused(ErrorCode.INVALID_REQUIRED_ACKS, "records of a transaction need acks=all"))
+            then(ApiError(ErrorCode.INVALID_REQUIRED_ACKS, "records of a transaction need acks=all"))
             return
         queue = self._queues.get((replica, producer))
         if queue is None and self._is_joined(request, replica, producer, epoch):
@@ -66,14 +67,14 @@ class TransactionGate:
             task = asyncio.create_task(self._drain(replica, producer, queue), name=f"join-{replica.name}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        queue.append(_Waiting(request, epoch, then))
+        queue.append(_PendingVerification(request, epoch, then))
 
     def _is_joined(self, request: ProduceRequest, replica: Replica, producer: ProducerId, epoch: ProducerEpoch) -> bool:
         if replica.log.is_in_transaction(producer, epoch):
             return True
         return request.begins and self._shared.use(replica, producer, epoch)
 
-    async def _drain(self, replica: Replica, producer: ProducerId, queue: deque[_Waiting]) -> None:
+    async def _drain(self, replica: Replica, producer: ProducerId, queue: deque[_PendingVerification]) -> None:
         try:
             while queue:
                 refused = await self._admit(replica, producer, queue[0])
@@ -82,17 +83,17 @@ class TransactionGate:
             del self._queues[replica, producer]
             for waiting in queue:
                 waiting.then(
-                    Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is no longer served by this broker")
+                    ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is no longer served by this broker")
                 )
 
-    async def _admit(self, replica: Replica, producer: ProducerId, waiting: _Waiting) -> Refused | None:
+    async def _admit(self, replica: Replica, producer: ProducerId, waiting: _PendingVerification) -> ApiError | None:
         """Return None in the step in which the batch may be appended, or why it may not."""
         request = waiting.request
         transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
         join = partial(self._shared.join, replica) if request.begins else self._join
         try:
             await join_transaction(join, replica, transaction, retry=ErrorCode.NOT_ENOUGH_REPLICAS)
-        except Refused as refused:
+        except ApiError as refused:
             return refused
         return None
 

@@ -2,9 +2,11 @@
 
 from collections.abc import Awaitable, Callable
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import Coordinator
+from ottla.protocol.features import TRANSACTIONS_LEVEL
+from ottla.protocol.group_admin import Coordinator
 from ottla.protocol.hanging_transactions import (
     AbortHangingResponse,
     HangingRequest,
@@ -22,29 +24,26 @@ from ottla.protocol.transactions import (
 from ottla.raft.metadata.levels import level_to_use
 
 from ..control.controller_channel import LinkLost
-from ..control.queue_messages import EndFound, QueueAnswer, QueueQuestion
+from ..control.queue_messages import FindEndResponse, ShareRequest, ShareResponse
 from ..control.transaction_messages import (
-    Answer,
-    Ask,
-    FindTransactions,
-    Join,
-    Joined,
-    MarkersWritten,
+    AddPartitionsRequest,
+    AddPartitionsResponse,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    FindTransactionsRequest,
     PartitionMarker,
-    WriteMarkers,
+    WriteMarkersRequest,
+    WriteMarkersResponse,
 )
 from ..group.coordinator import GroupCoordinator
 from ..group.internal_topic import INTERNAL_TOPIC, leaderless
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..txn.coordinator import TransactionCoordinator
 from ..txn.hanging import HangingTransactions
 from ..txn.known_transactions import find_transactions
 from ..txn.marker_writer import write_markers
-from ..txn.records import STATE_NAMES, Transaction
-
-LEVEL = 2
-"""The cluster's level from which on it has transactions."""
+from ..txn.records import STATE_NAMES, TransactionMetadata
 
 
 class TransactionsApi:
@@ -56,7 +55,7 @@ class TransactionsApi:
         manager: ReplicaManager,
         coordinator: TransactionCoordinator,
         groups: GroupCoordinator,
-        ask: Callable[[BrokerId, Ask], Awaitable[Answer]],
+        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
         commit_timeout_s: float,
     ) -> None:
         self._manager = manager
@@ -64,14 +63,14 @@ class TransactionsApi:
         self._groups = groups
         self._ask = ask
         self._commit_timeout_s = commit_timeout_s
-        self.answer_about_queues: Callable[[QueueQuestion], Awaitable[QueueAnswer]] = _not_yet
+        self.answer_about_queues: Callable[[ShareRequest], Awaitable[ShareResponse]] = _not_yet
         self.hanging = HangingTransactions(manager, coordinator, ask, self._append, commit_timeout_s)
 
     async def answer(self, request: TransactionRequest) -> TransactionResponse:
         """Answer a client. Errors are part of the response."""
         try:
             self._check_level()
-        except Refused as refused:
+        except ApiError as refused:
             return TransactionResponse(refused.error, message=str(refused))
         return await self._coordinator.answer(request)
 
@@ -93,22 +92,22 @@ class TransactionsApi:
         )
 
     async def answer_hanging(self, request: HangingRequest) -> HangingResponse:
-        """List or abort hanging transactions. Raises Refused."""
+        """List or abort hanging transactions. Raises ApiError."""
         if isinstance(request, ListHangingRequest):
             return ListHangingResponse(tuple(await self.hanging.find()) if self.are_possible else ())
         self._check_level()
         return AbortHangingResponse(await self.hanging.abort(request))
 
-    async def answer_broker(self, question: Ask) -> Answer:
+    async def answer_broker(self, question: CoordinatorRequest) -> CoordinatorResponse:
         """Answer another broker, or this one."""
-        if isinstance(question, QueueQuestion):
+        if isinstance(question, ShareRequest):
             return await self.answer_about_queues(question)
-        if isinstance(question, WriteMarkers):
+        if isinstance(question, WriteMarkersRequest):
             errors = await write_markers(self._manager, question.markers, self._append, self._commit_timeout_s)
-            return MarkersWritten(tuple(errors))
-        if isinstance(question, FindTransactions):
+            return WriteMarkersResponse(tuple(errors))
+        if isinstance(question, FindTransactionsRequest):
             return await find_transactions(self._coordinator, question)
-        return Joined(await self._coordinator.answer(question.request))
+        return AddPartitionsResponse(await self._coordinator.answer(question.request))
 
     def _append(self, replica: Replica, asked: PartitionMarker) -> Offset:
         """Append a marker. The state of groups must follow it in the same step."""
@@ -121,21 +120,21 @@ class TransactionsApi:
             return Coordinator("", ErrorCode.INVALID_REQUEST, message="the transactional id is empty")
         try:
             broker = self._manager.image.brokers.get(await self._leader(transactional_id))
-        except Refused as refused:
+        except ApiError as refused:
             return Coordinator(transactional_id, refused.error, message=str(refused))
         if broker is None:
             return Coordinator(transactional_id, ErrorCode.COORDINATOR_NOT_AVAILABLE, message="the coordinator is gone")
         return Coordinator(transactional_id, ErrorCode.NONE, broker.broker_id, broker.host, broker.port)
 
     async def join(self, request: AddToTransactionRequest) -> TransactionResponse:
-        """Ask the coordinator about a transaction, for a partition that this broker leads. Raises Refused."""
+        """Ask the coordinator about a transaction, for a partition that this broker leads. Raises ApiError."""
         leader = await self._leader(request.transactional_id)
         try:
-            answer = await self._ask(leader, Join(request))
+            answer = await self._ask(leader, AddPartitionsRequest(request))
         except LinkLost as lost:
-            raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
-        if not isinstance(answer, Joined):
-            raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator answered {answer}"[:300])
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        if not isinstance(answer, AddPartitionsResponse):
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator answered {answer}"[:300])
         return answer.response
 
     async def _leader(self, transactional_id: str) -> BrokerId:
@@ -143,7 +142,7 @@ class TransactionsApi:
         topic = await self._coordinator.require_topic()
         leader = self._coordinator.place_of(transactional_id, topic).leader
         if leader is None:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition that stores this transactional id has no leader"
             )
         return leader
@@ -151,22 +150,22 @@ class TransactionsApi:
     @property
     def are_possible(self) -> bool:
         """True if all nodes of the cluster are new enough for transactions."""
-        return level_to_use(self._manager.image) >= LEVEL
+        return level_to_use(self._manager.image) >= TRANSACTIONS_LEVEL
 
     def _check_level(self) -> None:
         if not self.are_possible:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                f"transactions need level {LEVEL} of the cluster: ottla upgrade finalize",
+                f"transactions need level {TRANSACTIONS_LEVEL} of the cluster: ottla upgrade finalize",
             )
 
 
-async def _not_yet(question: QueueQuestion) -> QueueAnswer:
+async def _not_yet(question: ShareRequest) -> ShareResponse:
     """Answer before the node's queues are there."""
-    return EndFound(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, "this node is starting")
+    return FindEndResponse(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, "this node is starting")
 
 
-def _listed(name: str, transaction: Transaction) -> ListedTransaction:
+def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:
     return ListedTransaction(
         transactional_id=name,
         state=STATE_NAMES[transaction.state],

@@ -13,23 +13,28 @@ from ottla.log.model import Offset, TopicId, TopicIdPartition, new_tuple
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
-Wanted: TypeAlias = tuple[int, int, Offset, int, int, int]
+FastFetchPartition: TypeAlias = tuple[int, int, Offset, int, int, int]
 """Partition, leader epoch, offset, last fetched epoch, log start offset and byte limit, as in Kafka's protocol.
 
 A negative epoch is an unknown one. The log start offset is ignored.
 """
-Found: TypeAlias = tuple[Replica, Offset, Offset, Content, int]
+FastFetchResult: TypeAlias = tuple[Replica, Offset, Offset, Content, int]
 """Replica, high watermark, last stable offset, batches, and their size."""
 
 
 def read_usual(
-    manager: ReplicaManager, topic_id: TopicId, wanted: Iterable[Wanted], budget: int, min_bytes: int, committed: bool
-) -> list[Found] | None:
+    manager: ReplicaManager,
+    topic_id: TopicId,
+    wanted: Iterable[FastFetchPartition],
+    budget: int,
+    min_bytes: int,
+    committed: bool,
+) -> list[FastFetchResult] | None:
     """Read and count the committed batches of some partitions of a topic, up to ``budget`` bytes or one larger batch.
 
     Returns None if the request is not usual, or if there are fewer than ``min_bytes``. Then nothing was counted.
     """
-    found: list[Found] = []
+    found: list[FastFetchResult] = []
     total = 0
     for partition, epoch, offset, last_epoch, _, max_bytes in wanted:
         replica = manager.replicas.get(new_tuple(TopicIdPartition, (topic_id, partition)))

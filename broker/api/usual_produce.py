@@ -6,33 +6,34 @@ transactions. produce.py handles all other requests.
 
 from collections.abc import Callable
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.records import ACKS_ALL, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.produce import ACKS_ALL, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.wire.deadlines import Deadlines
 
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .batch_gate import BatchGate
+from .batch_gate import BatchValidator
 from .produce import PendingProduce
-from .produce_wait import WAIT_S_MAX, BegunProduce
+from .produce_wait import WAIT_S_MAX, DelayedProduce
 from .record_sampling import BatchSource
-from .transaction_gate import TransactionGate
+from .transaction_gate import TransactionVerifier
 
 _NO_ERROR = ErrorCode.NONE
 _WAIT_MS_MAX = WAIT_S_MAX * 1000
-_is_transactional = TransactionGate.concerns
+_is_transactional = TransactionVerifier.concerns
 
 
 def begin_usual(
     manager: ReplicaManager,
-    gate: BatchGate,
+    gate: BatchValidator,
     request: ProduceRequest,
     batch: memoryview,
     source: BatchSource,
     may_be_forgotten: bool,
-) -> BegunProduce | None:
+) -> DelayedProduce | None:
     """Append the batch of a request with one partition. Returns None if it is not usual; then nothing was written."""
     target = request.partitions[0]
     replica = manager.replicas.get(new_tuple(TopicIdPartition, (target.topic_id, target.partition)))
@@ -46,13 +47,13 @@ def begin_usual(
         return None
     admitted = gate.admit(replica, batch, source)
     if admitted is not None:
-        return UsualProduce(manager, request, replica, admitted, may_be_forgotten)
+        return FastPathProduce(manager, request, replica, admitted, may_be_forgotten)
     pending = PendingProduce(manager, gate, request, source, may_be_forgotten=may_be_forgotten)
     pending.defer(replica, batch)
     return pending
 
 
-class UsualProduce(BegunProduce):
+class FastPathProduce(DelayedProduce):
     """A request with one batch, which the constructor appends to ``replica``."""
 
     def __init__(
@@ -60,7 +61,7 @@ class UsualProduce(BegunProduce):
         manager: ReplicaManager,
         request: ProduceRequest,
         replica: Replica,
-        batch: memoryview | Refused,
+        batch: memoryview | ApiError,
         may_be_forgotten: bool,
     ) -> None:
         self._manager = manager
@@ -69,10 +70,10 @@ class UsualProduce(BegunProduce):
         self._asked: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
         replica.traffic.batches += 1
         try:
-            if isinstance(batch, Refused):
+            if isinstance(batch, ApiError):
                 raise batch
             first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
-        except Refused as why:
+        except ApiError as why:
             replica.traffic.refused_batches += 1
             self._waits_at, self._result = None, self._refused(request.partitions[0], replica, why)
             return
@@ -82,18 +83,18 @@ class UsualProduce(BegunProduce):
 
     @property
     def failed(self) -> bool:
-        """See BegunProduce.failed."""
+        """See DelayedProduce.failed."""
         return self._result.error is not _NO_ERROR
 
     def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
-        """See BegunProduce.when_done."""
+        """See DelayedProduce.when_done."""
         if self._waits_at is None:
             tell(ProduceResponse((self._result,)))
         else:
             self._asked = tell, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
 
     def forget(self) -> None:
-        """See BegunProduce.forget."""
+        """See DelayedProduce.forget."""
         if self._asked is not None:
             (_, deadlines, deadline), self._asked = self._asked, None
             deadlines.discard(deadline)

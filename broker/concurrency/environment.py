@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
@@ -14,12 +14,12 @@ from .budgets import Budgets
 
 
 @dataclass(frozen=True, slots=True)
-class Doors:
+class Environment:
     """One node's disk, clock, random source, HTTP session and thread pools."""
 
     storage: Storage
     clock: Clock
-    chance: Chance
+    chance: RandomSource
     session: PeerSession
     run_for_raft: RunBlocking  # one call at a time: only for the Raft log
     run_for_logs: RunBlocking

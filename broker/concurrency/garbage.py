@@ -26,7 +26,7 @@ NEW_OBJECTS = 23_000
 """The most objects that a full collection can freeze."""
 
 
-class ShortCollections:
+class GcFreezer:
     """Freezes what survives a full collection, from ``start`` on."""
 
     def __init__(self, growth_max: int = GROWTH_MAX, new_objects: int = NEW_OBJECTS) -> None:

@@ -34,7 +34,7 @@ from .watchdog import PROGRESS_MIN
 
 log = structlog.get_logger(__name__)
 
-Purpose = Literal["incomplete_requests", "handlers", "decompression", "responses"]
+MemoryPurpose = Literal["incomplete_requests", "handlers", "decompression", "responses"]
 
 SIZE_CLASSES = (128 << 10, 4 << 20)
 """The largest small and the largest medium reservation."""
@@ -54,7 +54,7 @@ SLOW_FRACTION = 10
 class _Queue:
     """The reservations of one purpose and size class."""
 
-    def __init__(self, purpose: Purpose, *, is_small: bool) -> None:
+    def __init__(self, purpose: MemoryPurpose, *, is_small: bool) -> None:
         self.purpose = purpose
         self.is_small = is_small
         self.held_bytes = 0
@@ -69,7 +69,7 @@ class Reservation:
 
     __slots__ = ("_budget", "_on_granted", "_queue", "_queues", "is_waiting", "size")
 
-    def __init__(self, budget: "MemoryBudget", purpose: Purpose, on_granted: Callable[[], object]) -> None:
+    def __init__(self, budget: "MemoryBudget", purpose: MemoryPurpose, on_granted: Callable[[], object]) -> None:
         self._budget = budget
         self._queues = budget.queues[purpose]
         self._queue = self._queues[0]
@@ -169,7 +169,7 @@ class MemoryBudget:
         self.refusals = 0  # HTTP requests that have waited too long
         self.queues = {
             purpose: [_Queue(purpose, is_small=not number) for number in range(len(SIZE_CLASSES) + 1)]
-            for purpose in get_args(Purpose)
+            for purpose in get_args(MemoryPurpose)
         }
         self.clients: dict[Reservation, _Client] = {}  # oldest first
         self._tight_bytes = limit * 3 // 4
@@ -179,7 +179,7 @@ class MemoryBudget:
         self._connection_bytes = 0
         self._waiting = 0
         self._is_granting = False
-        self._disconnected = Counter(dict.fromkeys(get_args(Purpose), 0))
+        self._disconnected = Counter(dict.fromkeys(get_args(MemoryPurpose), 0))
         self._unlogged = 0
         self._room = asyncio.Event()
         self._room.set()
@@ -218,7 +218,7 @@ class MemoryBudget:
 
     # --- everything else ---------------------------------------------------------------------------------------------
 
-    def reservation(self, purpose: Purpose, on_granted: Callable[[], object] = lambda: None) -> Reservation:
+    def reservation(self, purpose: MemoryPurpose, on_granted: Callable[[], object] = lambda: None) -> Reservation:
         """Return a reservation that has no bytes yet."""
         return Reservation(self, purpose, on_granted)
 
@@ -229,7 +229,7 @@ class MemoryBudget:
         free = min(self._queue_bytes_max - self.held_bytes("responses"), self._large_bytes_max - self.used)
         return free if free > RESPONSE_BYTES_MIN else RESPONSE_BYTES_MIN
 
-    def held_bytes(self, purpose: Purpose) -> int:
+    def held_bytes(self, purpose: MemoryPurpose) -> int:
         """Return the bytes that are held for a purpose."""
         small, medium, large = self.queues[purpose]
         return small.held_bytes + medium.held_bytes + large.held_bytes

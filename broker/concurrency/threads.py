@@ -11,7 +11,7 @@ LOG_WORKERS = 2
 SCHEMA_WORKERS = 2
 
 
-class Workers:
+class Executors:
     """One thread for the Raft log, which takes one call at a time, and pools for partition logs and schemas."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ PROGRESS_MIN = 64 << 10
 """An operation that makes less progress within the limit, such as bytes read by a client, counts as stuck."""
 
 
-class Watchdog:
+class LazyTimeout:
     """Calls ``expired`` once if an operation takes longer than ``limit_s``, unless it makes progress.
 
     ``guard`` starts an operation and ``rest`` ends it. Both only note the time, so they cost next to nothing on a hot

@@ -9,7 +9,7 @@ import msgspec
 
 from ottla.wire.deadlines import Deadlines
 from ottla.wire.frames import Payload
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from .controller_channel import LinkLost
 
@@ -20,7 +20,7 @@ ANSWER_TIMEOUT_S = 6.0
 """A stream without an answer for this long is given up. This is longer than a proposal may take."""
 
 
-class AskingLink(Generic[AskT, AnswerT]):
+class RpcChannel(Generic[AskT, AnswerT]):
     """The asking side of a stream.
 
     ``encode`` and ``decode`` are the codec of its messages, and ``other`` names the other side in errors.
@@ -28,7 +28,7 @@ class AskingLink(Generic[AskT, AnswerT]):
 
     def __init__(
         self,
-        stream: Stream,
+        stream: WebSocketStream,
         encode: Callable[[int, AskT], bytes],
         decode: Callable[[bytes | bytearray], tuple[int, AnswerT]],
         other: str,
@@ -87,7 +87,7 @@ def _expire(answer: asyncio.Future[Any]) -> None:
         answer.set_exception(TimeoutError())
 
 
-def hang_up(stream: Stream) -> None:
+def hang_up(stream: WebSocketStream) -> None:
     """Close a stream in the background, without waiting for a peer that may be gone."""
     closing = asyncio.create_task(stream.close())
     closing.add_done_callback(lambda task: task.cancelled() or task.exception())

@@ -4,7 +4,7 @@ import msgspec
 
 from ottla.log.model import BrokerId
 from ottla.raft.controller.log_elections import LogReport
-from ottla.raft.controller.sessions import Heartbeat, HeartbeatAnswer
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     AlterConfigs,
@@ -30,14 +30,14 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.security.commands import SecurityCommand
 
 
-class Submit(msgspec.Struct, frozen=True, tag="submit"):
+class SubmitRequest(msgspec.Struct, frozen=True, tag="submit"):
     """A command that the controller is to propose to the metadata quorum for this broker."""
 
     command: Command
 
 
-class SubmitAnswer(msgspec.Struct, frozen=True, tag="submitted"):
-    """The outcome of a ``Submit``, with the fields of ``raft.controller.Submitted``."""
+class SubmitResponse(msgspec.Struct, frozen=True, tag="submitted"):
+    """The outcome of a ``SubmitRequest``, with the fields of ``raft.controller.Submitted``."""
 
     outcome: str
     leader_id: int | None
@@ -46,44 +46,44 @@ class SubmitAnswer(msgspec.Struct, frozen=True, tag="submitted"):
     reason: str
 
 
-class Beat(msgspec.Struct, frozen=True, tag="beat"):
+class BrokerHeartbeatRequest(msgspec.Struct, frozen=True, tag="beat"):
     """A broker's heartbeat."""
 
     beat: Heartbeat
 
 
-class BeatAnswer(msgspec.Struct, frozen=True, tag="beaten"):
+class BrokerHeartbeatResponse(msgspec.Struct, frozen=True, tag="beaten"):
     """The controller's answer to a heartbeat."""
 
-    answer: HeartbeatAnswer
+    answer: HeartbeatResult
 
 
-class Barrier(msgspec.Struct, frozen=True, tag="barrier"):
+class BarrierRequest(msgspec.Struct, frozen=True, tag="barrier"):
     """Asks for a metadata index that covers everything committed before this question. It costs a log entry."""
 
 
-class ReadIndex(msgspec.Struct, frozen=True, tag="read_index"):
+class ReadIndexRequest(msgspec.Struct, frozen=True, tag="read_index"):
     """Asks for such an index without a log entry. From level 3 on."""
 
 
-class BarrierAnswer(msgspec.Struct, frozen=True, tag="barred"):
-    """The answer to a ``Barrier`` or ``ReadIndex``. ``index`` is None if this node cannot confirm that it leads."""
+class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
+    """The answer to a ``BarrierRequest`` or ``ReadIndexRequest``. ``index`` is None if this node cannot confirm that it leads."""
 
     index: int | None
 
 
-class ReportLogs(msgspec.Struct, frozen=True, tag="logs"):
+class ReportLogsRequest(msgspec.Struct, frozen=True, tag="logs"):
     """The ends of a broker's logs, after a recovery of the quorum. Only controllers that want them get them."""
 
     report: LogReport
 
 
-class ReportAnswer(msgspec.Struct, frozen=True, tag="logged"):
-    """Says that a ``ReportLogs`` was noted."""
+class ReportLogsResponse(msgspec.Struct, frozen=True, tag="logged"):
+    """Says that a ``ReportLogsRequest`` was noted."""
 
 
-Ask = Submit | Beat | Barrier | ReadIndex | ReportLogs
-Answer = SubmitAnswer | BeatAnswer | BarrierAnswer | ReportAnswer
+ControlRequest = SubmitRequest | BrokerHeartbeatRequest | BarrierRequest | ReadIndexRequest | ReportLogsRequest
+ControlResponse = SubmitResponse | BrokerHeartbeatResponse | BarrierResponse | ReportLogsResponse
 
 _OF_BROKERS = (
     AllocateProducerIds
@@ -120,20 +120,20 @@ def may_submit(broker_id: BrokerId, command: Command) -> bool:
 
 
 _encoder = msgspec.msgpack.Encoder()
-_asks: msgspec.msgpack.Decoder[tuple[int, Ask]] = msgspec.msgpack.Decoder(tuple[int, Ask])
-_answers: msgspec.msgpack.Decoder[tuple[int, Answer]] = msgspec.msgpack.Decoder(tuple[int, Answer])
+_asks: msgspec.msgpack.Decoder[tuple[int, ControlRequest]] = msgspec.msgpack.Decoder(tuple[int, ControlRequest])
+_answers: msgspec.msgpack.Decoder[tuple[int, ControlResponse]] = msgspec.msgpack.Decoder(tuple[int, ControlResponse])
 
 
-def encode(number: int, message: Ask | Answer) -> bytes:
+def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
     """Encode a message with its number as one WebSocket message."""
     return _encoder.encode((number, message))
 
 
-def decode_ask(data: bytes | bytearray) -> tuple[int, Ask]:
+def decode_ask(data: bytes | bytearray) -> tuple[int, ControlRequest]:
     """Decode a broker's message. Raises msgspec.MsgspecError for any other bytes."""
     return _asks.decode(data)
 
 
-def decode_answer(data: bytes | bytearray) -> tuple[int, Answer]:
+def decode_answer(data: bytes | bytearray) -> tuple[int, ControlResponse]:
     """Decode a controller's answer. Raises msgspec.MsgspecError for any other bytes."""
     return _answers.decode(data)

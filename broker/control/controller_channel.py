@@ -13,13 +13,14 @@ import structlog
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.ticks import until_tick_s
 from ottla.log.model import BrokerEpoch, BrokerId
+from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
-from ottla.raft.controller.sessions import Heartbeat, HeartbeatAnswer
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import Body, Command, Requester
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.image import RESULT_WINDOW
-from ottla.raft.metadata.results import Refused, Result, decode_result
+from ottla.raft.metadata.results import CommandResult, Refused, decode_result
 from ottla.raft.peers.handshake import HandshakeRefused
 from ottla.raft.peers.levels import KNOWN
 
@@ -35,8 +36,7 @@ COMMANDS_MAX = 1_000
 BARRIERS_MAX = 64
 """Limit of concurrent barrier requests; more of them wait here. With the commands they stay below the limit of a
 control stream."""
-READ_INDEX_LEVEL = 3
-"""Older releases end a stream that brings a ReadIndex."""
+
 RETRY_S = 0.05
 """Pause between attempts while there is no controller."""
 FIRST_RETRY_S = 0.005
@@ -71,13 +71,13 @@ class SubmitReply(Protocol):
         """Why the command failed."""
 
 
-class Link(Protocol):
+class ControllerLink(Protocol):
     """A connection to one controller, in this process or over a control stream. Methods raise LinkLost."""
 
     async def submit(self, command: Command) -> SubmitReply:
         """Submit ``command`` once."""
 
-    async def heartbeat(self, beat: Heartbeat) -> HeartbeatAnswer:
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat."""
 
     async def barrier(self) -> int | None:
@@ -105,7 +105,7 @@ class LocalLink:
         """Submit ``command`` to the local controller."""
         return await self._controller.submit(command)
 
-    async def heartbeat(self, beat: Heartbeat) -> HeartbeatAnswer:
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Hand a heartbeat to the local controller, and open a session for a new broker epoch."""
         if beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
             self.close()
@@ -143,13 +143,13 @@ class ControllerChannel:
         *,
         local: BrokerId,
         leader: Callable[[], int | None],
-        dial: Callable[[int], Awaitable[Link]],
+        dial: Callable[[int], Awaitable[ControllerLink]],
         clock: Clock,
         heartbeat_s: float,
         digest: Callable[[], ImageDigest | None] = lambda: None,
         sealed_level: Callable[[], int] = lambda: 1,
         level: Callable[[], int] = lambda: 1,
-        on_answer: Callable[[HeartbeatAnswer], None] = lambda answer: None,
+        on_answer: Callable[[HeartbeatResult], None] = lambda answer: None,
     ) -> None:
         self._local = local
         self._leader = leader
@@ -160,7 +160,7 @@ class ControllerChannel:
         self._sealed_level = sealed_level
         self._level = level  # whose messages may be sent
         self._on_answer = on_answer
-        self._link: Link | None = None
+        self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
         self._dialing = asyncio.Lock()
@@ -170,14 +170,16 @@ class ControllerChannel:
         self._unresolved: set[int] = set()
         self._numbering = asyncio.Lock()
         self._resolved = asyncio.Event()
-        self._tasks: set[asyncio.Task[tuple[Result, int]]] = set()
-        self._limited: set[asyncio.Task[tuple[Result, int]]] = set()  # the members of ``_tasks`` that have a timeout
-        self.last_answer: HeartbeatAnswer | None = None
+        self._tasks: set[asyncio.Task[tuple[CommandResult, int]]] = set()
+        self._limited: set[asyncio.Task[tuple[CommandResult, int]]] = (
+            set()
+        )  # the members of ``_tasks`` that have a timeout
+        self.last_answer: HeartbeatResult | None = None
         self.heard_at_s: float | None = None
 
     # --- commands ----------------------------------------------------------------------------------------------------
 
-    async def register(self, body: Body) -> tuple[Result, int]:
+    async def register(self, body: Body) -> tuple[CommandResult, int]:
         """Send a registration until its outcome is known.
 
         Returns the result and its index. It is idempotent by itself.
@@ -240,7 +242,7 @@ class ControllerChannel:
 
     async def submit(
         self, body: Body, timeout_s: float | None = None, *, change_id: str | None = None
-    ) -> tuple[Result, int]:
+    ) -> tuple[CommandResult, int]:
         """Have the quorum execute ``body`` once. Returns its result and its index in the quorum's log.
 
         ``change_id`` comes from the client: if another broker sends the same change again, it is executed once.
@@ -263,7 +265,7 @@ class ControllerChannel:
         except TimeoutError:
             raise ControllerUnavailable(f"no controller answered within {timeout_s} s") from None
 
-    async def _resolve(self, body: Body, epoch: BrokerEpoch, change_id: str | None) -> tuple[Result, int]:
+    async def _resolve(self, body: Body, epoch: BrokerEpoch, change_id: str | None) -> tuple[CommandResult, int]:
         async with self._numbering:  # only one command waits for the event, or each result would wake thousands
             while self._unresolved and self._next_sequence - min(self._unresolved) >= RESULT_WINDOW:
                 self._resolved.clear()
@@ -277,7 +279,7 @@ class ControllerChannel:
             self._unresolved.discard(sequence)
             self._resolved.set()
 
-    async def _until_known(self, command: Command) -> tuple[Result, int]:
+    async def _until_known(self, command: Command) -> tuple[CommandResult, int]:
         while True:
             link = await self._connected()
             if link is not None:
@@ -310,7 +312,7 @@ class ControllerChannel:
 
     # --- the link ----------------------------------------------------------------------------------------------------
 
-    async def _connected(self) -> Link | None:
+    async def _connected(self) -> ControllerLink | None:
         """Return the connection to the quorum's present leader.
 
         Connects if needed; returns None while there is no leader. While this node knows of none, the last one may still
@@ -337,7 +339,7 @@ class ControllerChannel:
             self._linked_to = leader
             return self._link
 
-    def _drop(self, link: Link) -> None:
+    def _drop(self, link: ControllerLink) -> None:
         link.close()
         if self._link is link:
             self._link = self._linked_to = None

@@ -3,10 +3,10 @@
 import asyncio
 
 from ottla.log.model import BrokerId, DirectoryId
-from ottla.raft.membership.forming import Formed
+from ottla.raft.membership.forming import BootstrapResult
 from ottla.raft.membership.joining import JoinDelayed, JoinRefused
 from ottla.raft.metadata.commands import AssignNodeId
-from ottla.raft.metadata.results import NodeIdAssigned, Refused, Result
+from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, Refused
 from ottla.raft.peers.generation import why_strangers
 
 from .controller_channel import ControllerChannel
@@ -17,10 +17,10 @@ TIMEOUT_S = 5.0
 class NodeIds:
     """Assigns node ids. Usable once this node is registered."""
 
-    def __init__(self, channel: ControllerChannel, formed: Formed) -> None:
+    def __init__(self, channel: ControllerChannel, formed: BootstrapResult) -> None:
         self._channel = channel
         self._formed = formed
-        self._asking: dict[str, asyncio.Task[tuple[Result, int]]] = {}  # by data directory id; requests share it
+        self._asking: dict[str, asyncio.Task[tuple[CommandResult, int]]] = {}  # by data directory id; requests share it
 
     async def assign(self, cluster_id: str, directory_id: str) -> int:
         """Return the node id of a new node's data directory. Raises JoinDelayed or JoinRefused."""
@@ -43,7 +43,7 @@ class NodeIds:
             case other:
                 raise JoinDelayed(f"the quorum answered {type(other).__name__}")
 
-    def _ask(self, directory_id: str) -> "asyncio.Task[tuple[Result, int]]":
+    def _ask(self, directory_id: str) -> "asyncio.Task[tuple[CommandResult, int]]":
         task = self._asking.get(directory_id)
         if task is None:
             body = AssignNodeId(DirectoryId(directory_id), BrokerId(len(self._formed.voters) + 1))

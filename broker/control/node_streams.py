@@ -6,29 +6,29 @@ from collections.abc import Callable, Mapping, Sequence
 import aiohttp
 import msgspec
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
+from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, ResponseFrame, decode_response, encode_frame
-from ottla.protocol.records import ReplicaFetchRequest
-from ottla.protocol.short_fetches import SHORT, Position, ShortAnswer, decode_answer, encode_question
+from ottla.protocol.short_fetches import SHORT, CompactPosition, CompactResponse, decode_answer, encode_question
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.log_elections import LogReport
-from ottla.raft.controller.sessions import Heartbeat, HeartbeatAnswer
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import Command
-from ottla.raft.peers.handshake import PeerIdentity, Purpose, introduce
+from ottla.raft.peers.handshake import PeerIdentity, StreamPurpose, introduce
 from ottla.raft.peers.session import PeerSession
 from ottla.wire.frames import Payload
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import open_stream
 
 from . import control_messages as control
-from .asking import AskingLink
+from .asking import RpcChannel
 from .controller_channel import LinkLost
 
 CONTROL_PATH = "/internal/control"
 REPLICA_PATH = "/internal/replica"
 TRANSACTION_PATH = "/internal/transaction"
 CLIENT_PATH = "/internal/client"
-PATHS: Mapping[Purpose, str] = {
+PATHS: Mapping[StreamPurpose, str] = {
     "control": CONTROL_PATH,
     "replica": REPLICA_PATH,
     "transaction": TRANSACTION_PATH,
@@ -45,7 +45,7 @@ class Dialer:
         session: PeerSession,
         local: PeerIdentity,
         secret: bytes | None,
-        chance: Chance,
+        chance: RandomSource,
         frame_max: int,
         cluster_level: Callable[[], int],
     ) -> None:
@@ -57,8 +57,8 @@ class Dialer:
         self._cluster_level = cluster_level
 
     async def dial(
-        self, host: str, port: int, node_id: int | None, purpose: Purpose, *, ping_s: float | None = None
-    ) -> Stream:
+        self, host: str, port: int, node_id: int | None, purpose: StreamPurpose, *, ping_s: float | None = None
+    ) -> WebSocketStream:
         """Return an authenticated stream to ``node_id``, or to any node if that is None.
 
         ``ping_s`` is how long the other node may be silent until it is pinged, and then until it must answer. Raises
@@ -100,23 +100,23 @@ class Dialer:
         return stream
 
 
-class ControlLink(AskingLink[control.Ask, control.Answer]):
+class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
     """A control stream to a remote controller."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: WebSocketStream) -> None:
         super().__init__(stream, control.encode, control.decode_answer, "the controller")
 
-    async def submit(self, command: Command) -> "Reply":
+    async def submit(self, command: Command) -> "RemoteSubmitReply":
         """Submit ``command`` once. Raises LinkLost."""
-        answer = await self.ask(control.Submit(command))
-        if not isinstance(answer, control.SubmitAnswer) or answer.outcome not in SubmitOutcome.__members__:
+        answer = await self.ask(control.SubmitRequest(command))
+        if not isinstance(answer, control.SubmitResponse) or answer.outcome not in SubmitOutcome.__members__:
             raise LinkLost(f"the controller answered {answer}")
-        return Reply(SubmitOutcome[answer.outcome], answer.index, answer.result, answer.reason)
+        return RemoteSubmitReply(SubmitOutcome[answer.outcome], answer.index, answer.result, answer.reason)
 
-    async def heartbeat(self, beat: Heartbeat) -> HeartbeatAnswer:
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat. Raises LinkLost."""
-        answer = await self.ask(control.Beat(beat))
-        if not isinstance(answer, control.BeatAnswer):
+        answer = await self.ask(control.BrokerHeartbeatRequest(beat))
+        if not isinstance(answer, control.BrokerHeartbeatResponse):
             raise LinkLost(f"the controller answered {answer}")
         return answer.answer
 
@@ -125,24 +125,24 @@ class ControlLink(AskingLink[control.Ask, control.Answer]):
 
         Raises LinkLost.
         """
-        return await self._index(control.Barrier())
+        return await self._index(control.BarrierRequest())
 
     async def read_index(self) -> int | None:
         """Return an index as ``barrier`` does, without an entry in the quorum's log. Raises LinkLost."""
-        return await self._index(control.ReadIndex())
+        return await self._index(control.ReadIndexRequest())
 
-    async def _index(self, request: control.Barrier | control.ReadIndex) -> int | None:
+    async def _index(self, request: control.BarrierRequest | control.ReadIndexRequest) -> int | None:
         answer = await self.ask(request)
-        if not isinstance(answer, control.BarrierAnswer):
+        if not isinstance(answer, control.BarrierResponse):
             raise LinkLost(f"the controller answered {answer}")
         return answer.index
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this node's logs. Raises LinkLost."""
-        await self.ask(control.ReportLogs(report))
+        await self.ask(control.ReportLogsRequest(report))
 
 
-class Reply(msgspec.Struct, frozen=True):
+class RemoteSubmitReply(msgspec.Struct, frozen=True):
     """The outcome of one attempt to submit a command; see raft.controller.Submitted."""
 
     outcome: SubmitOutcome
@@ -157,12 +157,14 @@ class ReplicaLink:
     ``short`` says whether both ends may use the short forms.
     """
 
-    def __init__(self, stream: Stream, *, short: bool = False) -> None:
+    def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
         self.short = short
         self._stream = stream
         self._number = 0
 
-    def deliver(self, on_answer: Callable[[ResponseFrame | ShortAnswer], None], on_end: Callable[[str], None]) -> None:
+    def deliver(
+        self, on_answer: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
+    ) -> None:
         """Call ``on_answer`` with each answer, and ``on_end`` once with the reason when no more will come."""
 
         def take(frame: Payload) -> None:
@@ -181,7 +183,7 @@ class ReplicaLink:
         self._number += 1
         self._send(encode_frame(self._number, request))
 
-    def send_short(self, positions: Sequence[Position]) -> None:
+    def send_short(self, positions: Sequence[CompactPosition]) -> None:
         """Continue to fetch these partitions. Raises LinkLost."""
         self._send(encode_question(positions))
 

@@ -11,7 +11,7 @@ from ottla.protocol.error_codes import ErrorCode
 OPERATIONS_MAX = 10_000
 
 
-class Kept(IntEnum):
+class StoredState(IntEnum):
     """The stored state of a job, with Kafka's numbers."""
 
     AVAILABLE = 0
@@ -20,7 +20,7 @@ class Kept(IntEnum):
     DEAD = 4
 
 
-class JobRange(msgspec.Struct, frozen=True, array_like=True):
+class StateBatch(msgspec.Struct, frozen=True, array_like=True):
     """Neighbouring jobs with the same state.
 
     ``taking`` is the number of times that they were taken, of which ``uncounted`` do not count as attempts. Available
@@ -29,17 +29,17 @@ class JobRange(msgspec.Struct, frozen=True, array_like=True):
 
     first: Offset
     last: Offset
-    state: Kept
+    state: StoredState
     taking: int
     held: bool = False
     not_before_ms: int = 0
     uncounted: int = 0
 
-    def between(self, first: Offset, last: Offset) -> "JobRange":
+    def between(self, first: Offset, last: Offset) -> "StateBatch":
         """Return the part of the range within these offsets."""
         return msgspec.structs.replace(self, first=max(first, self.first), last=min(last, self.last))
 
-    def continues(self, before: "JobRange") -> bool:
+    def continues(self, before: "StateBatch") -> bool:
         """Return whether the range follows ``before`` and has the same state."""
         return (
             self.first == before.last + 1
@@ -59,7 +59,7 @@ class SharePartitionKey(NamedTuple):
     partition: int
 
 
-class MakeState(msgspec.Struct, frozen=True, tag="make"):
+class InitializeState(msgspec.Struct, frozen=True, tag="make"):
     """Asks for a state that begins at ``start``. A state of a lower state epoch is forgotten."""
 
     key: SharePartitionKey
@@ -67,7 +67,7 @@ class MakeState(msgspec.Struct, frozen=True, tag="make"):
     start: Offset
 
 
-class LoadState(msgspec.Struct, frozen=True, tag="load"):
+class ReadState(msgspec.Struct, frozen=True, tag="load"):
     """Asks for the state. From the answer on, nothing of a leader with another epoch is written."""
 
     key: SharePartitionKey
@@ -82,28 +82,28 @@ class WriteState(msgspec.Struct, frozen=True, tag="write"):
     leader_epoch: LeaderEpoch
     number: int
     start: Offset
-    jobs: tuple[JobRange, ...]
+    jobs: tuple[StateBatch, ...]
     finished: int
 
 
-class DropState(msgspec.Struct, frozen=True, tag="drop"):
+class DeleteState(msgspec.Struct, frozen=True, tag="drop"):
     """Asks to remove the state, unless it has a higher state epoch: then the group began anew meanwhile."""
 
     key: SharePartitionKey
     state_epoch: int
 
 
-class SummarizeState(msgspec.Struct, frozen=True, tag="summarize"):
+class ReadStateSummary(msgspec.Struct, frozen=True, tag="summarize"):
     """Asks for the state without its jobs."""
 
     key: SharePartitionKey
 
 
-StateOperation = MakeState | LoadState | WriteState | DropState | SummarizeState
+StateOperation = InitializeState | ReadState | WriteState | DeleteState | ReadStateSummary
 
 
 class StateResult(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to one operation, sent once it is committed. Only LoadState gets ``jobs``.
+    """The answer to one operation, sent once it is committed. Only ReadState gets ``jobs``.
 
     ``written_epoch`` is the epoch of the leader whose log the jobs describe. ``number`` is that of the last write.
     ``leader_epoch`` is the epoch of the last leader that has loaded the state, or an earlier state of the partition; it
@@ -121,23 +121,23 @@ class StateResult(msgspec.Struct, frozen=True, array_like=True):
     made_ms: int = 0
     number: int = 0
     finished: int = 0
-    jobs: tuple[JobRange, ...] = ()
+    jobs: tuple[StateBatch, ...] = ()
     leader_epoch: LeaderEpoch = LeaderEpoch(-1)
 
 
-class KeepStates(msgspec.Struct, frozen=True, tag="keep"):
+class ShareStateRequest(msgspec.Struct, frozen=True, tag="keep"):
     """Operations for the keepers of one broker."""
 
     operations: Annotated[tuple[StateOperation, ...], msgspec.Meta(max_length=OPERATIONS_MAX)]
 
 
-class StatesKept(msgspec.Struct, frozen=True, tag="kept"):
+class ShareStateResponse(msgspec.Struct, frozen=True, tag="kept"):
     """The result of each operation."""
 
     results: tuple[StateResult, ...]
 
 
-class FindEnd(msgspec.Struct, frozen=True, tag="find_end"):
+class FindEndRequest(msgspec.Struct, frozen=True, tag="find_end"):
     """Asks the leader of a partition for its high watermark, or for the first record from ``since_ms`` on."""
 
     topic_id: TopicId
@@ -145,15 +145,15 @@ class FindEnd(msgspec.Struct, frozen=True, tag="find_end"):
     since_ms: int | None = None
 
 
-class EndFound(msgspec.Struct, frozen=True, tag="end_found"):
-    """The answer to a ``FindEnd``: the offset. ``end`` is None if there is an error."""
+class FindEndResponse(msgspec.Struct, frozen=True, tag="end_found"):
+    """The answer to a ``FindEndRequest``: the offset. ``end`` is None if there is an error."""
 
     error: ErrorCode
     end: Offset | None
     message: str = ""
 
 
-class ForgetJobs(msgspec.Struct, frozen=True, tag="forget_jobs"):
+class UnloadPartitionRequest(msgspec.Struct, frozen=True, tag="forget_jobs"):
     """Tells the leader of a partition to forget what it has loaded of states below ``state_epoch``.
 
     They were removed, or began anew. A leader with a lower ``leader_epoch`` than this one refuses, because it was
@@ -165,12 +165,12 @@ class ForgetJobs(msgspec.Struct, frozen=True, tag="forget_jobs"):
     leader_epoch: LeaderEpoch
 
 
-class JobsForgotten(msgspec.Struct, frozen=True, tag="jobs_forgotten"):
-    """The answer to a ``ForgetJobs``."""
+class UnloadPartitionResponse(msgspec.Struct, frozen=True, tag="jobs_forgotten"):
+    """The answer to a ``UnloadPartitionRequest``."""
 
     error: ErrorCode
     message: str = ""
 
 
-QueueQuestion = KeepStates | FindEnd | ForgetJobs
-QueueAnswer = StatesKept | EndFound | JobsForgotten
+ShareRequest = ShareStateRequest | FindEndRequest | UnloadPartitionRequest
+ShareResponse = ShareStateResponse | FindEndResponse | UnloadPartitionResponse

@@ -14,7 +14,7 @@ from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
-from .queue_messages import QueueAnswer, QueueQuestion
+from .queue_messages import ShareRequest, ShareResponse
 
 MARKERS_MAX = 10_000
 FIND_MAX = 10_000
@@ -32,26 +32,26 @@ class PartitionMarker(msgspec.Struct, frozen=True, array_like=True):
     raises_epoch: bool
 
 
-class WriteMarkers(msgspec.Struct, frozen=True, tag="markers"):
+class WriteMarkersRequest(msgspec.Struct, frozen=True, tag="markers"):
     """Asks the leader of these partitions to write markers."""
 
     markers: Annotated[tuple[PartitionMarker, ...], msgspec.Meta(max_length=MARKERS_MAX)]
 
 
-class MarkersWritten(msgspec.Struct, frozen=True, tag="written"):
+class WriteMarkersResponse(msgspec.Struct, frozen=True, tag="written"):
     """The result for each marker. Those without an error are committed."""
 
     errors: tuple[ErrorCode, ...]
 
 
-class Join(msgspec.Struct, frozen=True, tag="join"):
+class AddPartitionsRequest(msgspec.Struct, frozen=True, tag="join"):
     """Asks the coordinator to add partitions to a transaction, or whether they are in it."""
 
     request: AddToTransactionRequest
 
 
-class Joined(msgspec.Struct, frozen=True, tag="joined"):
-    """The answer to a ``Join``."""
+class AddPartitionsResponse(msgspec.Struct, frozen=True, tag="joined"):
+    """The answer to a ``AddPartitionsRequest``."""
 
     response: TransactionResponse
 
@@ -65,7 +65,7 @@ class OpenInPartition(msgspec.Struct, frozen=True, array_like=True):
     producer_epoch: ProducerEpoch
 
 
-class FindTransactions(msgspec.Struct, frozen=True, tag="find"):
+class FindTransactionsRequest(msgspec.Struct, frozen=True, tag="find"):
     """Asks the leader of these partitions of `__transaction_state` which transactions it knows there."""
 
     coordinated: tuple[int, ...]
@@ -79,7 +79,7 @@ class KnownTransaction(msgspec.Struct, frozen=True, array_like=True):
     is_committed: bool
 
 
-class FoundTransactions(msgspec.Struct, frozen=True, tag="found"):
+class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):
     """The answer for each transaction; None if it is unknown. With an error, the broker cannot tell."""
 
     error: ErrorCode
@@ -87,24 +87,26 @@ class FoundTransactions(msgspec.Struct, frozen=True, tag="found"):
     message: str = ""
 
 
-Ask = WriteMarkers | Join | FindTransactions | QueueQuestion
-Answer = MarkersWritten | Joined | FoundTransactions | QueueAnswer
+CoordinatorRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest | ShareRequest
+CoordinatorResponse = WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | ShareResponse
 
 _encoder = msgspec.msgpack.Encoder()
-_asks: msgspec.msgpack.Decoder[tuple[int, Ask]] = msgspec.msgpack.Decoder(tuple[int, Ask])
-_answers: msgspec.msgpack.Decoder[tuple[int, Answer]] = msgspec.msgpack.Decoder(tuple[int, Answer])
+_asks: msgspec.msgpack.Decoder[tuple[int, CoordinatorRequest]] = msgspec.msgpack.Decoder(tuple[int, CoordinatorRequest])
+_answers: msgspec.msgpack.Decoder[tuple[int, CoordinatorResponse]] = msgspec.msgpack.Decoder(
+    tuple[int, CoordinatorResponse]
+)
 
 
-def encode(number: int, message: Ask | Answer) -> bytes:
+def encode(number: int, message: CoordinatorRequest | CoordinatorResponse) -> bytes:
     """Encode a message with its number as one WebSocket message."""
     return _encoder.encode((number, message))
 
 
-def decode_ask(data: bytes | bytearray) -> tuple[int, Ask]:
+def decode_ask(data: bytes | bytearray) -> tuple[int, CoordinatorRequest]:
     """Decode a question. Raises msgspec.MsgspecError for any other bytes."""
     return _asks.decode(data)
 
 
-def decode_answer(data: bytes | bytearray) -> tuple[int, Answer]:
+def decode_answer(data: bytes | bytearray) -> tuple[int, CoordinatorResponse]:
     """Decode an answer. Raises msgspec.MsgspecError for any other bytes."""
     return _answers.decode(data)

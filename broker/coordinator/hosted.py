@@ -13,13 +13,14 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
 
-from ..replication.replica import Refused, Replica
-from .outcome import Declined, Outcome
+from ..replication.replica import Replica
+from .outcome import CoordinatorResult
 from .timers import Timers
 
 log = structlog.get_logger(__name__)
@@ -27,7 +28,7 @@ log = structlog.get_logger(__name__)
 RecordT = TypeVar("RecordT")
 RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
-StateT = TypeVar("StateT", bound="State[Any, Any]")
+StateT = TypeVar("StateT", bound="CoordinatorShard[Any, Any]")
 
 LOAD_BYTES = 1 << 20
 """Bytes of the log that are read and decoded at once."""
@@ -39,7 +40,7 @@ RETRY_S = 1.0
 Future = asyncio.Future[Any]
 
 
-class State(Protocol[RecordT, ResponseT]):
+class CoordinatorShard(Protocol[RecordT, ResponseT]):
     """The state of a coordinator in one partition of its topic. Only replayed records change it."""
 
     timers: Timers[Any]
@@ -50,12 +51,12 @@ class State(Protocol[RecordT, ResponseT]):
     def loaded(self, now_s: float, now_ms: int) -> None:
         """Begin all timeouts, after all records have been replayed."""
 
-    def expire(self, key: Any, now_s: float, now_ms: int) -> Outcome[RecordT, ResponseT]:
+    def expire(self, key: Any, now_s: float, now_ms: int) -> CoordinatorResult[RecordT, ResponseT]:
         """Decide what follows from a timeout."""
 
 
 @dataclass(slots=True, eq=False)
-class Pending:
+class DeferredResponses:
     """Answers that wait for the high watermark."""
 
     replies: list[tuple[Future, Any, Any]]  # request, answer, and the answer if the commit fails
@@ -78,7 +79,7 @@ class Pending:
         return taken
 
 
-class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
+class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     """The state of one partition in one leader epoch. It is valid only after ``loaded``."""
 
     what = "the state"
@@ -179,7 +180,9 @@ class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
-    async def answer(self, request: RequestT, decide: Callable[[Future], Outcome[RecordT, ResponseT]]) -> ResponseT:
+    async def answer(
+        self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]]
+    ) -> ResponseT:
         """Decide on a request, write the records, and return the answer once they are committed.
 
         ``decide`` may raise Declined. The answer may also wait for other requests.
@@ -192,12 +195,14 @@ class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._waiting[future] = request
         try:
             try:
-                self.carry_out(decide(future))
-                self._arm()  # not only at the end, since the answer may wait for a timeout that was set just now
-            except Declined as refused:  # perhaps because of a record that is not committed yet
+                result = decide(future)
+            except ApiError as refused:  # perhaps because of a record that is not committed yet
                 self._reply([(future, self.refusal(request, refused.error, str(refused)))])
-            except Refused as refused:
-                return self.refusal(request, self.append_error(refused.error), str(refused))
+            else:
+                try:
+                    self.carry_out(result)
+                except ApiError as refused:
+                    return self.refusal(request, self.append_error(refused.error), str(refused))
             finally:
                 self._arm()  # now, since the answer may have to wait for a timeout
             response: ResponseT = await future
@@ -207,15 +212,15 @@ class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             self._promised.discard(future)
             future.cancel()  # a group may still refer to it
 
-    def carry_out(self, outcome: Outcome[RecordT, ResponseT]) -> None:
+    def carry_out(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
         """Append the records of a decision, then send its answers.
 
-        Raises Refused if the records cannot be appended. Then nothing is written, and waiting requests get an error.
+        Raises ApiError if the records cannot be appended. Then nothing is written, and waiting requests get an error.
         """
         if outcome.records:
             try:
                 self._append(outcome.records)
-            except Refused as refused:
+            except ApiError as refused:
                 error = self.append_error(refused.error)
                 for future, _ in outcome.replies:
                     if not future.done():
@@ -237,7 +242,7 @@ class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         told = [(future, response, self._instead(future)) for future, response in replies if not future.done()]
         if not told:
             return
-        pending = Pending(told)
+        pending = DeferredResponses(told)
         self._promised.update(future for future, _, _ in told)
         self.replica.when_committed(self.end, pending)
         if pending.replies:
@@ -248,7 +253,7 @@ class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         why = f"{self.what} has another coordinator now"
         return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, why)
 
-    def _give_up(self, pending: Pending) -> None:
+    def _give_up(self, pending: DeferredResponses) -> None:
         """Answer with an error after the timeout. The records may still be committed later."""
         self.replica.stop_waiting(pending)
         for future, _, _ in pending.replies:
@@ -283,7 +288,7 @@ class Hosted(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         for key in self.state.timers.expired(now_s):
             try:
                 self.carry_out(self.state.expire(key, now_s, self._clock.now_ms()))
-            except (Declined, Refused) as refused:
+            except ApiError as refused:
                 log.warning("coordinator.deadline_postponed", timeout=str(key), problem=str(refused))
                 self.state.timers.set(key, now_s + RETRY_S)
             except Exception:  # a bug; all other deadlines of this partition must still be met

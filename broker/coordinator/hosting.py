@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.clock import Clock
 from ottla.log.errors import LogError
 from ottla.log.model import TopicId, TopicIdPartition
@@ -15,19 +16,18 @@ from ottla.raft.metadata.image import Partition, Topic
 
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .hosted import Hosted
-from .outcome import Declined
+from .hosted import CoordinatorContext
 from .placement import partition_of
 
 log = structlog.get_logger(__name__)
 
-HostedT = TypeVar("HostedT", bound=Hosted[Any, Any, Any, Any])
+HostedT = TypeVar("HostedT", bound=CoordinatorContext[Any, Any, Any, Any])
 
 LOOK_S = 1.0
 """Interval of the check for partitions whose leadership has changed. Each request checks at once."""
 
 
-class Hosting(ABC, Generic[HostedT]):
+class CoordinatorRuntime(ABC, Generic[HostedT]):
     """The coordinated partitions of one internal topic.
 
     ``create_topic`` creates the topic unless it exists. It raises replica.Refused if that is impossible now.
@@ -86,21 +86,21 @@ class Hosting(ABC, Generic[HostedT]):
     def hosted_at(self, number: int) -> HostedT:
         """Return the state of a partition, if this broker coordinates it.
 
-        Raises Declined: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+        Raises ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
         """
         if self._finishing:
-            raise Declined(ErrorCode.NOT_COORDINATOR, "this node is stopping")
+            raise ApiError(ErrorCode.NOT_COORDINATOR, "this node is stopping")
         topic = self.topic
         if topic is None:
-            raise Declined(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{self.topic_name} does not exist yet")
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{self.topic_name} does not exist yet")
         shard = self._shard(topic.topic_id, number)
         if shard is None:
-            raise Declined(
+            raise ApiError(
                 ErrorCode.NOT_COORDINATOR,
                 f"{self.topic_name}-{number} is led by another broker, which is the coordinator",
             )
         if not shard.loaded:
-            raise Declined(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{self.topic_name}-{number} is still being loaded")
+            raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{self.topic_name}-{number} is still being loaded")
         return shard
 
     def shards(self) -> list[HostedT]:

@@ -14,7 +14,7 @@ from ottla.log.model import TopicId
 T = TypeVar("T")
 
 
-class BadRecord(ValueError):
+class BadCoordinatorRecord(ValueError):
     """The bytes are not a valid record of a coordinator."""
 
 
@@ -86,8 +86,8 @@ def uuid(topic_id: TopicId) -> bytes:
     return base64.urlsafe_b64decode(topic_id + "==")
 
 
-class Reader:
-    """Decodes what the functions above encode. Raises BadRecord if the data is too short."""
+class RecordCursor:
+    """Decodes what the functions above encode. Raises BadCoordinatorRecord if the data is too short."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -97,7 +97,7 @@ class Reader:
         """Return the next ``size`` bytes."""
         end = self._at + size
         if size < 0 or end > len(self._data):
-            raise BadRecord(f"{size} bytes at {self._at} do not fit a record of {len(self._data)}")
+            raise BadCoordinatorRecord(f"{size} bytes at {self._at} do not fit a record of {len(self._data)}")
         piece, self._at = self._data[self._at : end], end
         return piece
 
@@ -125,7 +125,7 @@ class Reader:
             value |= (byte & 0x7F) << shift
             if byte < 0x80:
                 return value
-        raise BadRecord("a varint has more than five bytes")
+        raise BadCoordinatorRecord("a varint has more than five bytes")
 
     def nullable_string(self) -> str | None:
         """Read a string, or None for null."""
@@ -175,4 +175,4 @@ def _text(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError as error:
-        raise BadRecord(str(error)) from error
+        raise BadCoordinatorRecord(str(error)) from error

@@ -8,7 +8,7 @@ import structlog
 from ottla.log.batch.records import batches_in
 from ottla.log.model import Offset
 
-from .record_wire import BadRecord
+from .record_wire import BadCoordinatorRecord
 
 log = structlog.get_logger(__name__)
 
@@ -30,7 +30,7 @@ def read_records(
         for record in batch.records() if not batch.is_control else ():
             try:
                 parsed = parse(record.key or b"", record.value)
-            except BadRecord as error:
+            except BadCoordinatorRecord as error:
                 log.error(bad, offset=record.offset, problem=str(error))
                 continue
             if parsed is not None:

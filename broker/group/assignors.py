@@ -9,14 +9,16 @@ from collections.abc import Callable, Collection, Mapping
 
 from ottla.log.model import TopicId, TopicIdPartition
 
-from .records import Partitions
+from .records import AssignedPartitions
 
 Subscriptions = Mapping[str, Collection[TopicId]]
-Target = dict[str, Partitions]
-Assignor = Callable[[Subscriptions, Mapping[TopicId, int], Mapping[str, Partitions]], Target]
+TargetAssignment = dict[str, AssignedPartitions]
+ServerAssignor = Callable[[Subscriptions, Mapping[TopicId, int], Mapping[str, AssignedPartitions]], TargetAssignment]
 
 
-def uniform(subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, Partitions]) -> Target:
+def uniform(
+    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
+) -> TargetAssignment:
     """Distribute partitions as evenly as the subscriptions allow, with few moves.
 
     This is KIP-848's default assignor.
@@ -116,7 +118,9 @@ def _by_topic(partitions: Collection[TopicIdPartition]) -> dict[TopicId, list[To
     return found
 
 
-def range_(subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, Partitions]) -> Target:
+def range_(
+    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
+) -> TargetAssignment:
     """Assign adjacent partitions of each topic, ordered by member id, like Kafka's range assignor.
 
     A member gets the same partition numbers of every topic. So topics that are partitioned alike can be joined.
@@ -135,5 +139,5 @@ def all_partitions(topics: Collection[TopicId], counts: Mapping[TopicId, int]) -
     return [TopicIdPartition(topic_id, n) for topic_id in sorted(topics) for n in range(counts.get(topic_id, 0))]
 
 
-ASSIGNORS: Mapping[str, Assignor] = {"uniform": uniform, "range": range_}
+ASSIGNORS: Mapping[str, ServerAssignor] = {"uniform": uniform, "range": range_}
 DEFAULT_ASSIGNOR = "uniform"

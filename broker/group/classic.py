@@ -5,8 +5,8 @@ of members and sends the assignment with its SyncGroup request. The assignment i
 member gets its part.
 """
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.broker.errors import ApiError
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
     JoinGroupRequest,
@@ -18,23 +18,39 @@ from ottla.protocol.groups import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
 
-from ..coordinator.outcome import Waiter
-from .classic_rebalance import JOIN, PENDING, SESSION, SYNC, Rebalancing, TimerKey, check_session, rebalance_ms
-from .classic_state import ClassicGroup, ClassicMember, State
-from .outcome import GroupRefused, Outcome, Reply
+from ..coordinator.outcome import ResponseHandle
+from .classic_rebalance import (
+    JOIN,
+    PENDING,
+    SESSION,
+    SYNC,
+    ClassicRebalancer,
+    GroupTimerKey,
+    check_session,
+    rebalance_ms,
+)
+from .classic_state import ClassicGroup, ClassicGroupState, ClassicMember
+from .outcome import GroupReply, GroupResult
 
 
-class ClassicProtocol(Rebalancing):
+class ClassicProtocol(ClassicRebalancer):
     """Answers the requests of classic members, and handles their timeouts."""
 
     # --- join --------------------------------------------------------------------------------------------------------
 
     def join(
-        self, group: ClassicGroup, request: JoinGroupRequest, waiter: Waiter, new_id: str, now_s: float, now_ms: int
-    ) -> Outcome:
-        """Decide on a JoinGroup request. ``new_id`` is for a member without an id. Raises GroupRefused."""
-        out = Outcome()
+        self,
+        group: ClassicGroup,
+        request: JoinGroupRequest,
+        waiter: ResponseHandle,
+        new_id: str,
+        now_s: float,
+        now_ms: int,
+    ) -> GroupResult:
+        """Decide on a JoinGroup request. ``new_id`` is for a member without an id. Raises ApiError."""
+        out = GroupResult()
         self._check_join(group, request)
         if not request.member_id and request.group_instance_id is None and request.needs_member_id:
             group.pending.add(new_id)
@@ -55,18 +71,16 @@ class ClassicProtocol(Rebalancing):
         check_session(self._limits, request)
         names = [protocol.name for protocol in request.protocols]
         if not names or not request.protocol_type:
-            raise GroupRefused(
-                ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the request must contain protocols and their type"
-            )
+            raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the request must contain protocols and their type")
         others = group.members and not (len(group.members) == 1 and request.member_id in group.members)
         if others and (request.protocol_type != group.protocol_type or not group.supports(names)):
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the group's other members support none of {', '.join(names)}"
             )
         known = request.member_id in group.members or request.member_id in group.pending
         replaces = request.group_instance_id in group.instances
         if not known and not replaces and len(group.members) + len(group.pending) >= self._limits.size_max:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the group already has {self._limits.size_max} members, the limit of group.max.size",
             )
@@ -75,11 +89,11 @@ class ClassicProtocol(Rebalancing):
         self,
         group: ClassicGroup,
         request: JoinGroupRequest,
-        waiter: Waiter,
+        waiter: ResponseHandle,
         member_id: str,
         now_s: float,
         now_ms: int,
-        out: Outcome,
+        out: GroupResult,
     ) -> None:
         self._forget_pending(group, member_id)
         if not group.members:
@@ -106,14 +120,15 @@ class ClassicProtocol(Rebalancing):
         group: ClassicGroup,
         member: ClassicMember,
         request: JoinGroupRequest,
-        waiter: Waiter,
+        waiter: ResponseHandle,
         now_s: float,
         now_ms: int,
-        out: Outcome,
+        out: GroupResult,
     ) -> None:
         same = request.protocols == member.protocols
         if same and (
-            group.state is State.COMPLETING or (group.state is State.STABLE and member.member_id != group.leader)
+            group.state is ClassicGroupState.COMPLETING
+            or (group.state is ClassicGroupState.STABLE and member.member_id != group.leader)
         ):
             self._touch(group, member, now_s)
             out.replies.append((waiter, self._joined(group, member)))
@@ -135,11 +150,11 @@ class ClassicProtocol(Rebalancing):
         self,
         group: ClassicGroup,
         request: JoinGroupRequest,
-        waiter: Waiter,
+        waiter: ResponseHandle,
         new_id: str,
         now_s: float,
         now_ms: int,
-        out: Outcome,
+        out: GroupResult,
     ) -> None:
         """Replace a static member that has returned with a new id.
 
@@ -161,7 +176,7 @@ class ClassicProtocol(Rebalancing):
             group.leader = new_id
         self._touch(group, member, now_s)
         if (
-            group.state is State.STABLE
+            group.state is ClassicGroupState.STABLE
             and member.metadata(group.protocol) == before
             and group.protocol in group.common()
         ):
@@ -177,24 +192,24 @@ class ClassicProtocol(Rebalancing):
     # --- sync, heartbeat, leave --------------------------------------------------------------------------------------
 
     def sync(
-        self, group: ClassicGroup, request: SyncGroupRequest, waiter: Waiter, now_s: float, now_ms: int
-    ) -> Outcome:
-        """Decide on a SyncGroup request. Raises GroupRefused."""
+        self, group: ClassicGroup, request: SyncGroupRequest, waiter: ResponseHandle, now_s: float, now_ms: int
+    ) -> GroupResult:
+        """Decide on a SyncGroup request. Raises ApiError."""
         member = self._require(group, request.member_id, request.group_instance_id)
         self._require_generation(group, request.generation_id)
         if (request.protocol_type or group.protocol_type) != group.protocol_type or (
             request.protocol_name or group.protocol
         ) != group.protocol:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the group uses {group.protocol} ({group.protocol_type})"
             )
-        if group.state is State.PREPARING:
-            raise GroupRefused(ErrorCode.REBALANCE_IN_PROGRESS, "the group rebalances: join again")
+        if group.state is ClassicGroupState.PREPARING:
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the group rebalances: join again")
         self._touch(group, member, now_s)
-        if group.state is State.STABLE:
+        if group.state is ClassicGroupState.STABLE:
             self._has_synced(group, member.member_id)
-            return Outcome(replies=[(waiter, self._synced(group, member))])
-        out = Outcome()
+            return GroupResult(replies=[(waiter, self._synced(group, member))])
+        out = GroupResult()
         if member.syncing is not None:
             out.replies.append((member.syncing, SyncGroupResponse(ErrorCode.UNKNOWN_MEMBER_ID)))  # its older request
         member.syncing = waiter
@@ -206,12 +221,12 @@ class ClassicProtocol(Rebalancing):
             out.accept = lambda: self._settle(group, now_s)
         return out
 
-    def _settle(self, group: ClassicGroup, now_s: float) -> list[Reply]:
+    def _settle(self, group: ClassicGroup, now_s: float) -> list[GroupReply]:
         """Send the assignment, which has been written, to all members that wait for it.
 
         The others have the rest of the rebalance timeout to ask for it. After that they lose their partitions.
         """
-        replies: list[Reply] = []
+        replies: list[GroupReply] = []
         for member in group.members.values():
             if member.syncing is not None:
                 replies.append((member.syncing, self._synced(group, member)))
@@ -229,25 +244,27 @@ class ClassicProtocol(Rebalancing):
     def _synced(group: ClassicGroup, member: ClassicMember) -> SyncGroupResponse:
         return SyncGroupResponse(ErrorCode.NONE, group.protocol_type, group.protocol, member.assignment)
 
-    def heartbeat(self, group: ClassicGroup, request: HeartbeatRequest, waiter: Waiter, now_s: float) -> Outcome:
-        """Decide on a heartbeat. Raises GroupRefused."""
+    def heartbeat(
+        self, group: ClassicGroup, request: HeartbeatRequest, waiter: ResponseHandle, now_s: float
+    ) -> GroupResult:
+        """Decide on a heartbeat. Raises ApiError."""
         member = self._require(group, request.member_id, request.group_instance_id)
         self._require_generation(group, request.generation_id)
         self._touch(group, member, now_s)
-        error = ErrorCode.REBALANCE_IN_PROGRESS if group.state is State.PREPARING else ErrorCode.NONE
-        return Outcome(replies=[(waiter, HeartbeatResponse(error))])
+        error = ErrorCode.REBALANCE_IN_PROGRESS if group.state is ClassicGroupState.PREPARING else ErrorCode.NONE
+        return GroupResult(replies=[(waiter, HeartbeatResponse(error))])
 
     def leave(
-        self, group: ClassicGroup, request: LeaveGroupRequest, waiter: Waiter, now_s: float, now_ms: int
-    ) -> Outcome:
+        self, group: ClassicGroup, request: LeaveGroupRequest, waiter: ResponseHandle, now_s: float, now_ms: int
+    ) -> GroupResult:
         """Decide on a LeaveGroup request. Members leave one by one, and the others rebalance once."""
-        out = Outcome()
+        out = GroupResult()
         left = tuple(self._leave_one(group, leaving, out) for leaving in request.members)
         out.replies.append((waiter, LeaveGroupResponse(ErrorCode.NONE, left)))
         self._fewer(group, now_s, now_ms, out)
         return out
 
-    def _leave_one(self, group: ClassicGroup, leaving: LeavingMember, out: Outcome) -> LeftMember:
+    def _leave_one(self, group: ClassicGroup, leaving: LeavingMember, out: GroupResult) -> LeftMember:
         result = LeftMember(leaving.member_id, leaving.group_instance_id, ErrorCode.NONE)
         if leaving.member_id in group.pending:
             self._forget_pending(group, leaving.member_id)
@@ -257,29 +274,29 @@ class ClassicProtocol(Rebalancing):
             member_id = group.instances.get(leaving.group_instance_id, "")
         try:
             self._drop(group, self._require(group, member_id, leaving.group_instance_id), out)
-        except GroupRefused as refused:
+        except ApiError as refused:
             result.error = refused.error
         return result
 
-    def _fewer(self, group: ClassicGroup, now_s: float, now_ms: int, out: Outcome) -> None:
+    def _fewer(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
         """Rebalance if members have left, or if all that are missing from a rebalance have left."""
-        if group.state is State.PREPARING:
+        if group.state is ClassicGroupState.PREPARING:
             self._maybe_complete(group, now_s, now_ms, out)
-        elif group.state is not State.EMPTY and group.changed:
+        elif group.state is not ClassicGroupState.EMPTY and group.changed:
             self._rebalance(group, now_s, now_ms, out)
         group.changed = False
 
     # --- time --------------------------------------------------------------------------------------------------------
 
-    def expire(self, group: ClassicGroup, key: TimerKey, now_s: float, now_ms: int) -> Outcome:
+    def expire(self, group: ClassicGroup, key: GroupTimerKey, now_s: float, now_ms: int) -> GroupResult:
         """Handle a timeout of this group."""
-        out, (kind, _, member_id) = Outcome(), key
-        if kind == JOIN and group.state is State.PREPARING:
+        out, (kind, _, member_id) = GroupResult(), key
+        if kind == JOIN and group.state is ClassicGroupState.PREPARING:
             self._complete(group, now_s, now_ms, out)
         elif kind == PENDING:
             group.pending.discard(member_id)
             self._fewer(group, now_s, now_ms, out)
-        elif kind == SYNC and not member_id and group.state in (State.COMPLETING, State.STABLE):
+        elif kind == SYNC and not member_id and group.state in (ClassicGroupState.COMPLETING, ClassicGroupState.STABLE):
             for member in [group.members[late] for late in group.to_sync if late in group.members]:
                 self._drop(group, member, out)
             self._fewer(group, now_s, now_ms, out)
@@ -288,7 +305,7 @@ class ClassicProtocol(Rebalancing):
         return out
 
     def _session_over(
-        self, group: ClassicGroup, member: ClassicMember, now_s: float, now_ms: int, out: Outcome
+        self, group: ClassicGroup, member: ClassicMember, now_s: float, now_ms: int, out: GroupResult
     ) -> None:
         if member.joining is not None or member.syncing is not None:
             self._touch(group, member, now_s)  # the member waits for the coordinator, not the other way round
@@ -303,20 +320,20 @@ class ClassicProtocol(Rebalancing):
         """
         for member in group.members.values():
             self._touch(group, member, now_s)
-        if group.state is State.STABLE and group.leader is None:
-            out = Outcome()
+        if group.state is ClassicGroupState.STABLE and group.leader is None:
+            out = GroupResult()
             self._rebalance(group, now_s, now_ms, out)
             assert not out.records, "a rebalance that nobody has joined yet writes nothing"
             assert not out.replies, "and nobody waits for it"
 
-    def dissolve(self, group: ClassicGroup) -> list[Reply]:
+    def dissolve(self, group: ClassicGroup) -> list[GroupReply]:
         """Stop all waiting requests, because the group continues with the consumer protocol.
 
         Their members must join again.
 
         The sessions of the members belong to the new group.
         """
-        replies: list[Reply] = []
+        replies: list[GroupReply] = []
         for kind in (JOIN, SYNC):
             self._timers.cancel((kind, group.group_id, ""))
         for member in group.members.values():
@@ -339,7 +356,7 @@ class ClassicProtocol(Rebalancing):
         *,
         in_transaction: bool = False,
     ) -> None:
-        """Raise GroupRefused unless a commit belongs to the group's present generation.
+        """Raise ApiError unless a commit belongs to the group's present generation.
 
         A transaction may commit before the generation has an assignment.
         """
@@ -347,9 +364,9 @@ class ClassicProtocol(Rebalancing):
             return  # a consumer that assigns its own partitions; with KIP-1082 it has a member id all the same
         member = self._require(group, member_id, instance_id)
         if generation != group.generation:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.ILLEGAL_GENERATION, f"generation {generation} is not the present one, {group.generation}"
             )
-        if group.state is State.COMPLETING and not in_transaction:
-            raise GroupRefused(ErrorCode.REBALANCE_IN_PROGRESS, "the new generation has no assignment yet")
+        if group.state is ClassicGroupState.COMPLETING and not in_transaction:
+            raise ApiError(ErrorCode.REBALANCE_IN_PROGRESS, "the new generation has no assignment yet")
         self._touch(group, member, now_s)

@@ -1,13 +1,14 @@
 """Rebalances of classic groups: from the first join to a new generation. No I/O."""
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.classic_groups import JoinedMember, JoinGroupRequest, JoinGroupResponse, SyncGroupResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import JoinedMember, JoinGroupRequest, JoinGroupResponse, SyncGroupResponse
 
 from ..coordinator.timers import Timers
-from .classic_state import ClassicGroup, ClassicMember, State
-from .outcome import GroupLimits, GroupRefused, Outcome
+from .classic_state import ClassicGroup, ClassicGroupState, ClassicMember
+from .outcome import GroupLimits, GroupResult
 
-TimerKey = tuple[str, str, str]
+GroupTimerKey = tuple[str, str, str]
 """Purpose, group id, and member id or "" (of a timeout)"""
 SESSION, JOIN, SYNC, PENDING, REVOKE = "session", "join", "sync", "pending", "revoke"
 """Purposes of timeouts. With REVOKE, a member must give up revoked partitions, or join again if it was asked to."""
@@ -16,10 +17,10 @@ REBALANCE_MS_MAX = 3_600_000
 
 
 def check_session(limits: GroupLimits, request: JoinGroupRequest) -> None:
-    """Raise GroupRefused if the session timeout is outside of the limits."""
+    """Raise ApiError if the session timeout is outside of the limits."""
     session_s = request.session_timeout_ms / 1000
     if not limits.session_min_s <= session_s <= limits.session_max_s:
-        raise GroupRefused(
+        raise ApiError(
             ErrorCode.INVALID_SESSION_TIMEOUT,
             f"the session timeout must be {limits.session_min_s:g} to {limits.session_max_s:g} s, not {session_s:g} s",
         )
@@ -30,23 +31,23 @@ def rebalance_ms(request: JoinGroupRequest) -> int:
     return min(request.rebalance_timeout_ms or request.session_timeout_ms, REBALANCE_MS_MAX)
 
 
-class Rebalancing:
+class ClassicRebalancer:
     """Moves classic groups through the states of a rebalance.
 
     Times are monotonic seconds, unless their name ends with ``ms``.
     """
 
-    def __init__(self, limits: GroupLimits, timers: Timers[TimerKey]) -> None:
+    def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey]) -> None:
         self._limits = limits
         self._timers = timers
         self.rebalances = 0  # number of generations that have begun
 
     # --- a rebalance -------------------------------------------------------------------------------------------------
 
-    def _rebalance(self, group: ClassicGroup, now_s: float, now_ms: int, out: Outcome) -> None:
+    def _rebalance(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
         """Start a rebalance, or continue the present one."""
         key = (JOIN, group.group_id, "")
-        if group.state is State.PREPARING:
+        if group.state is ClassicGroupState.PREPARING:
             if group.initial_end_s is not None:  # wait a little for the next member, but not for ever
                 due_s = min(group.initial_end_s, now_s + self._limits.initial_delay_s)
                 self._timers.set(key, due_s)
@@ -59,8 +60,8 @@ class Rebalancing:
                 member.syncing = None
                 self._touch(group, member, now_s)
         self._timers.cancel((SYNC, group.group_id, ""))
-        first = group.state is State.EMPTY
-        group.go(State.PREPARING)
+        first = group.state is ClassicGroupState.EMPTY
+        group.go(ClassicGroupState.PREPARING)
         if first and self._limits.initial_delay_s > 0:
             group.initial_end_s = now_s + max(group.rebalance_s, self._limits.initial_delay_s)
             self._timers.set(key, now_s + self._limits.initial_delay_s)
@@ -68,13 +69,13 @@ class Rebalancing:
         self._timers.set(key, now_s + group.rebalance_s)
         self._maybe_complete(group, now_s, now_ms, out)
 
-    def _maybe_complete(self, group: ClassicGroup, now_s: float, now_ms: int, out: Outcome) -> None:
+    def _maybe_complete(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
         if group.initial_end_s is not None and group.members:
             return
         if not group.pending and all(member.joining is not None for member in group.members.values()):
             self._complete(group, now_s, now_ms, out)
 
-    def _complete(self, group: ClassicGroup, now_s: float, now_ms: int, out: Outcome) -> None:
+    def _complete(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
         """End the time to join, and start the new generation."""
         group.initial_end_s = None
         for member in list(group.members.values()):
@@ -88,7 +89,7 @@ class Rebalancing:
         group.generation += 1
         self.rebalances += 1
         if not group.members:
-            group.go(State.EMPTY)
+            group.go(ClassicGroupState.EMPTY)
             group.protocol = group.leader = None
             group.empty_since_ms = now_ms
             out.records.append(group.record(now_ms, {}))
@@ -96,7 +97,7 @@ class Rebalancing:
         if group.leader not in group.members or group.members[group.leader].joining is None:
             group.leader = joined[0].member_id
         group.protocol = group.choose_protocol()
-        group.go(State.COMPLETING)
+        group.go(ClassicGroupState.COMPLETING)
         group.to_sync.clear()
         for member in joined:
             out.replies.append((member.joining, self._joined(group, member)))
@@ -129,20 +130,18 @@ class Rebalancing:
         if instance_id is not None:
             owner = group.instances.get(instance_id)
             if owner is None:
-                raise GroupRefused(
-                    ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}"
-                )
+                raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
             if owner != member_id:
-                raise GroupRefused(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
+                raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
         member = group.members.get(member_id)
         if member is None:
-            raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
         return member
 
     @staticmethod
     def _require_generation(group: ClassicGroup, generation: int) -> None:
         if generation != group.generation:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.ILLEGAL_GENERATION, f"generation {generation} is not the present one, {group.generation}"
             )
 
@@ -153,7 +152,7 @@ class Rebalancing:
         group.pending.discard(member_id)
         self._timers.cancel((PENDING, group.group_id, member_id))
 
-    def _drop(self, group: ClassicGroup, member: ClassicMember, out: Outcome) -> None:
+    def _drop(self, group: ClassicGroup, member: ClassicMember, out: GroupResult) -> None:
         self._dismiss(member, ErrorCode.UNKNOWN_MEMBER_ID, out)
         self._timers.cancel((SESSION, group.group_id, member.member_id))
         del group.members[member.member_id]
@@ -164,7 +163,7 @@ class Rebalancing:
         group.changed = True
 
     @staticmethod
-    def _dismiss(member: ClassicMember, error: ErrorCode, out: Outcome) -> None:
+    def _dismiss(member: ClassicMember, error: ErrorCode, out: GroupResult) -> None:
         """Answer the member's waiting requests with ``error``."""
         if member.joining is not None:
             out.replies.append((member.joining, JoinGroupResponse(error)))

@@ -8,17 +8,17 @@ from collections import Counter
 from dataclasses import dataclass
 from enum import StrEnum
 
-from ottla.protocol.groups import JoinProtocol
+from ottla.protocol.classic_groups import JoinProtocol
 from ottla.protocol.subscriptions import decode_subscription
 
-from ..coordinator.outcome import Waiter
+from ..coordinator.outcome import ResponseHandle
 from .records import GROUP, ClassicGroupValue, ClassicMemberValue, GroupKey, GroupRecord
 
 CONSUMERS = "consumer"
 """Protocol type of groups whose members are consumers, with subscriptions in Kafka's format."""
 
 
-class State(StrEnum):
+class ClassicGroupState(StrEnum):
     """The states of a classic group, with Kafka's names. A dead group is simply removed from the shard's table."""
 
     EMPTY = "Empty"
@@ -27,11 +27,11 @@ class State(StrEnum):
     STABLE = "Stable"
 
 
-MAY_FOLLOW: dict[State, frozenset[State]] = {
-    State.EMPTY: frozenset({State.PREPARING}),
-    State.PREPARING: frozenset({State.COMPLETING, State.EMPTY}),
-    State.COMPLETING: frozenset({State.STABLE, State.PREPARING}),
-    State.STABLE: frozenset({State.PREPARING}),
+MAY_FOLLOW: dict[ClassicGroupState, frozenset[ClassicGroupState]] = {
+    ClassicGroupState.EMPTY: frozenset({ClassicGroupState.PREPARING}),
+    ClassicGroupState.PREPARING: frozenset({ClassicGroupState.COMPLETING, ClassicGroupState.EMPTY}),
+    ClassicGroupState.COMPLETING: frozenset({ClassicGroupState.STABLE, ClassicGroupState.PREPARING}),
+    ClassicGroupState.STABLE: frozenset({ClassicGroupState.PREPARING}),
 }
 """The allowed transitions. Any other one is a bug."""
 
@@ -48,8 +48,8 @@ class ClassicMember:
     protocols: tuple[JoinProtocol, ...]
     assignment: bytes = b""
     client_host: str = ""
-    joining: Waiter | None = None
-    syncing: Waiter | None = None
+    joining: ResponseHandle | None = None
+    syncing: ResponseHandle | None = None
 
     def metadata(self, protocol: str | None) -> bytes:
         """Return the member's subscription, encoded for this assignor."""
@@ -70,7 +70,7 @@ class ClassicGroup:
 
     def __init__(self, group_id: str) -> None:
         self.group_id = group_id
-        self.state = State.EMPTY
+        self.state = ClassicGroupState.EMPTY
         self.generation = 0
         self.protocol_type = ""
         self.protocol: str | None = None
@@ -83,7 +83,7 @@ class ClassicGroup:
         self.to_sync: set[str] = set()  # members of this generation that have not synced yet
         self.changed = False  # members have left, and the rebalance has not started yet
 
-    def go(self, state: State) -> None:
+    def go(self, state: ClassicGroupState) -> None:
         """Change to another state."""
         assert state in MAY_FOLLOW[self.state], f"{self.state} to {state}"
         self.state = state
@@ -94,7 +94,7 @@ class ClassicGroup:
         self.protocol, self.leader, self.empty_since_ms = value.protocol, value.leader, value.timestamp_ms
         self.members = {member.member_id: self._member(member, value.protocol) for member in value.members}
         self.instances = {m.instance_id: m.member_id for m in self.members.values() if m.instance_id is not None}
-        self.state = State.STABLE if self.members else State.EMPTY
+        self.state = ClassicGroupState.STABLE if self.members else ClassicGroupState.EMPTY
 
     def _member(self, value: ClassicMemberValue, protocol: str | None) -> ClassicMember:
         member = self.members.get(value.member_id)
@@ -132,7 +132,7 @@ class ClassicGroup:
 
     def read_topics(self) -> set[str] | None:
         """Return the topics to which the members subscribe, or None if they are unknown at the moment."""
-        if self.protocol_type != CONSUMERS or self.state is not State.STABLE:
+        if self.protocol_type != CONSUMERS or self.state is not ClassicGroupState.STABLE:
             return None
         try:
             return {

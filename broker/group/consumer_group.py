@@ -10,21 +10,21 @@ from typing import Any
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    JOIN_EPOCH,
-    STATIC_LEAVE_EPOCH,
+from ottla.protocol.consumer_groups import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_fields import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
 from .assignors import ASSIGNORS
-from .consumer_state import NOTHING, UNSAID, ConsumerGroupState, Member
-from .consumer_target import Decision, retarget
-from .outcome import GroupLimits, GroupRefused, Topics, check_own_epoch
+from .consumer_state import NOTHING, UNSAID, ConsumerGroupMember, ConsumerGroupState
+from .consumer_target import ConsumerGroupDecision, retarget
+from .outcome import GroupLimits, TopicLookup, check_own_epoch
 from .reconcile import reconcile
 from .records import (
     CONSUMER_GROUP,
@@ -32,11 +32,11 @@ from .records import (
     MEMBER,
     TARGET,
     TARGET_MEMBER,
+    AssignedPartitions,
     ConsumerGroupValue,
     CurrentValue,
     GroupRecord,
     MemberValue,
-    Partitions,
     TargetMemberValue,
     by_topic,
 )
@@ -46,17 +46,17 @@ def heartbeat(
     group: ConsumerGroupState,
     request: ConsumerGroupHeartbeatRequest,
     member_id: str,
-    topics: Topics,
+    topics: TopicLookup,
     limits: GroupLimits,
     topics_changed: bool = True,
 ) -> tuple[list[GroupRecord], ConsumerGroupHeartbeatResponse]:
-    """Decide on the heartbeat of a new or present member. Raises GroupRefused.
+    """Decide on the heartbeat of a new or present member. Raises ApiError.
 
     ``member_id`` is the request's, or a new one. ``topics_changed`` is true if topics may have changed since the last
     heartbeat.
     """
     _check(request)
-    decision = Decision(group)
+    decision = ConsumerGroupDecision(group)
     owned = None if request.topic_partitions is None else _set_of(request.topic_partitions)
     before = _admit(decision, request, member_id, owned, limits)
     _note(decision, request, member_id)
@@ -93,15 +93,15 @@ def _is_full(request: ConsumerGroupHeartbeatRequest) -> bool:
 def leave(group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest) -> list[GroupRecord]:
     """Decide on a member's last heartbeat. Epoch -1 means that it leaves, -2 that a static member will return.
 
-    Raises GroupRefused.
+    Raises ApiError.
     """
     member = group.members.get(request.member_id)
     owner = None if request.instance_id is None else group.instances.get(request.instance_id)
     if owner is not None and owner != request.member_id:
-        raise GroupRefused(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
+        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
     if member is None or member.classic:
-        raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
-    decision = Decision(group)
+        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
+    decision = ConsumerGroupDecision(group)
     if request.member_epoch == STATIC_LEAVE_EPOCH and member.said.instance_id is not None:
         away = CurrentValue(STATIC_LEAVE_EPOCH, member.current.epoch, member.current.state, member.held)
         decision.write_member(CURRENT, request.member_id, away)
@@ -111,7 +111,7 @@ def leave(group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest) -> 
 
 def remove(group: ConsumerGroupState, member_ids: Iterable[str]) -> list[GroupRecord]:
     """Remove members that have left or whose session has expired. Their partitions are free at once."""
-    decision = Decision(group)
+    decision = ConsumerGroupDecision(group)
     for member_id in member_ids:
         for kind in (CURRENT, TARGET_MEMBER, MEMBER):
             decision.write_member(kind, member_id, None)
@@ -122,7 +122,7 @@ def remove(group: ConsumerGroupState, member_ids: Iterable[str]) -> list[GroupRe
 
 def forget(group: ConsumerGroupState) -> list[GroupRecord]:
     """Return tombstones for a whole group."""
-    decision = Decision(group)
+    decision = ConsumerGroupDecision(group)
     for member_id in list(group.members):
         for kind in (CURRENT, TARGET_MEMBER, MEMBER):
             decision.write_member(kind, member_id, None)
@@ -132,15 +132,15 @@ def forget(group: ConsumerGroupState) -> list[GroupRecord]:
 
 
 def check_epoch(group: ConsumerGroupState, member_id: str, epoch: int | None, instance_id: str | None = None) -> None:
-    """Raise GroupRefused unless a commit or fetch of offsets comes from a member with the present epoch."""
+    """Raise ApiError unless a commit or fetch of offsets comes from a member with the present epoch."""
     if instance_id is not None and group.instances.get(instance_id, member_id) != member_id:
-        raise GroupRefused(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {instance_id}")
+        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {instance_id}")
     member = group.members.get(member_id)
     if member is None:
-        raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
+        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
     if epoch != member.current.epoch:
         error = ErrorCode.ILLEGAL_GENERATION if member.classic else ErrorCode.STALE_MEMBER_EPOCH
-        raise GroupRefused(error, f"member epoch {epoch} is not the present one, {member.current.epoch}")
+        raise ApiError(error, f"member epoch {epoch} is not the present one, {member.current.epoch}")
 
 
 def state_of(group: ConsumerGroupState) -> str:
@@ -153,16 +153,16 @@ def state_of(group: ConsumerGroupState) -> str:
     return "Stable" if settled else "Reconciling"
 
 
-def as_topics(partitions: Partitions) -> tuple[TopicPartitions, ...]:
+def as_topics(partitions: AssignedPartitions) -> tuple[TopicPartitions, ...]:
     """Return partitions by topic, as responses contain them."""
     return tuple(TopicPartitions(topic_id, tuple(numbers)) for topic_id, numbers in by_topic(partitions).items())
 
 
-WhatIsRead = tuple[tuple[str, ...], str | None]
+SubscribedTopics = tuple[tuple[str, ...], str | None]
 """Topic names, and a regular expression or None."""
 
 
-def subscription_of(said: MemberValue) -> WhatIsRead:
+def subscription_of(said: MemberValue) -> SubscribedTopics:
     """Return the topics to which the member subscribes."""
     return said.topics, said.regex
 
@@ -175,47 +175,45 @@ def _check(request: ConsumerGroupHeartbeatRequest) -> None:
         try:
             check_pattern(request.subscribed_topic_regex)
         except BadPattern as bad:
-            raise GroupRefused(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
+            raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
-        raise GroupRefused(
+        raise ApiError(
             ErrorCode.UNSUPPORTED_ASSIGNOR,
             f"there is no assignor {request.server_assignor[:100]!a}; choose from {', '.join(ASSIGNORS)}",
         )
     if request.member_epoch != JOIN_EPOCH:
         return
     if request.topic_partitions:
-        raise GroupRefused(ErrorCode.INVALID_REQUEST, "a member that joins cannot own partitions")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a member that joins cannot own partitions")
     if request.subscribed_topic_names is None and request.subscribed_topic_regex is None:
-        raise GroupRefused(ErrorCode.INVALID_REQUEST, "a member that joins must subscribe to topics")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a member that joins must subscribe to topics")
 
 
 def _admit(
-    decision: Decision,
+    decision: ConsumerGroupDecision,
     request: ConsumerGroupHeartbeatRequest,
     member_id: str,
-    owned: Partitions | None,
+    owned: AssignedPartitions | None,
     limits: GroupLimits,
-) -> WhatIsRead | None:
+) -> SubscribedTopics | None:
     """Add a new member or check the epoch of a present one. Returns its previous subscription, or None."""
     group = decision.group
     joins = request.member_epoch == JOIN_EPOCH
     other = None if request.instance_id is None else group.instances.get(request.instance_id)
     if other is not None and other != member_id:
         if not joins:
-            raise GroupRefused(
-                ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}"
-            )
+            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
         if not (group.members[other].away or group.members[other].classic):
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.UNRELEASED_INSTANCE_ID, f"another member still uses the instance id {request.instance_id}"
             )
         return take_over(decision, other, member_id)
     member = group.members.get(member_id)
     if member is None or (member.classic and not joins):
         if not joins:
-            raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
         if len(group.members) >= limits.consumer_size_max:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the group already has {limits.consumer_size_max} members, the limit of group.consumer.max.size",
             )
@@ -228,7 +226,7 @@ def _admit(
     return subscription_of(member.said)
 
 
-def take_over(decision: Decision, old: str, new: str) -> WhatIsRead:
+def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> SubscribedTopics:
     """Give everything that a static member had to its new process (KIP-345). Returns its subscription."""
     group = decision.group
     member, target = group.members[old], group.target.get(old)
@@ -241,16 +239,16 @@ def take_over(decision: Decision, old: str, new: str) -> WhatIsRead:
     return subscription_of(member.said)
 
 
-def _come_back(decision: Decision, member_id: str) -> None:
+def _come_back(decision: ConsumerGroupDecision, member_id: str) -> None:
     decision.write_member(CURRENT, member_id, _returned(decision.group.members[member_id]))
 
 
-def _returned(away: Member) -> CurrentValue:
+def _returned(away: ConsumerGroupMember) -> CurrentValue:
     """Return the assignment of a static member that is back. It joins anew, and need not revoke anything."""
     return CurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held)
 
 
-def _note(decision: Decision, request: ConsumerGroupHeartbeatRequest, member_id: str) -> None:
+def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str) -> None:
     """Write a record if the member's description or subscription has changed."""
     member = decision.group.members.get(member_id)
     said = member.said if member is not None else UNSAID
@@ -277,5 +275,5 @@ def _note(decision: Decision, request: ConsumerGroupHeartbeatRequest, member_id:
         decision.write_member(MEMBER, member_id, msgspec.structs.replace(said, **new))
 
 
-def _set_of(topics: Iterable[TopicPartitions]) -> Partitions:
+def _set_of(topics: Iterable[TopicPartitions]) -> AssignedPartitions:
     return frozenset(TopicIdPartition(topic.topic_id, n) for topic in topics for n in topic.partitions)

@@ -9,7 +9,7 @@ confirmed its revocation yet. No record gives the partition to another member be
 import msgspec
 
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.groups import STATIC_LEAVE_EPOCH
+from ottla.protocol.group_fields import STATIC_LEAVE_EPOCH
 
 from .records import (
     CONSUMER_GROUP,
@@ -18,13 +18,13 @@ from .records import (
     STABLE,
     TARGET,
     TARGET_MEMBER,
+    AssignedPartitions,
     ConsumerGroupValue,
     CurrentValue,
     GroupKey,
     GroupRecord,
     MemberKey,
     MemberValue,
-    Partitions,
     TargetMemberValue,
     TargetValue,
 )
@@ -38,7 +38,7 @@ UNSAID = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
 """The description of a member that has not sent one."""
 
 
-class Member(msgspec.Struct, frozen=True):
+class ConsumerGroupMember(msgspec.Struct, frozen=True):
     """One member: its own description and its assignment."""
 
     said: MemberValue
@@ -55,7 +55,7 @@ class Member(msgspec.Struct, frozen=True):
         return self.said.classic is not None
 
     @property
-    def held(self) -> Partitions:
+    def held(self) -> AssignedPartitions:
         """The partitions that no other member may get."""
         return self.current.assigned | self.current.revoking
 
@@ -71,10 +71,10 @@ class ConsumerGroupState:
         self.group_id = group_id
         self.epoch = 0
         self.metadata_hash = 0
-        self.members: dict[str, Member] = {}
+        self.members: dict[str, ConsumerGroupMember] = {}
         self.instances: dict[str, str] = {}  # member ids of static members, by instance id
         self.target_epoch = 0
-        self.target: dict[str, Partitions] = {}
+        self.target: dict[str, AssignedPartitions] = {}
         self.owners: dict[TopicIdPartition, str] = {}
         self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
 
@@ -117,7 +117,7 @@ class ConsumerGroupState:
             self._owns(member_id, NOTHING)
             self.members.pop(member_id, None)
             return
-        self.members[member_id] = Member(said, before.current if before is not None else NOTHING)
+        self.members[member_id] = ConsumerGroupMember(said, before.current if before is not None else NOTHING)
         if said.instance_id is not None:
             self.instances[said.instance_id] = member_id
 
@@ -126,10 +126,10 @@ class ConsumerGroupState:
         if member is None:
             if current is NOTHING:
                 return  # a tombstone that follows that of its member
-            member = Member(UNSAID)  # after compaction, a member's description may follow its assignment
+            member = ConsumerGroupMember(UNSAID)  # after compaction, a member's description may follow its assignment
         for partition in member.held:
             if self.owners.get(partition) == member_id:
                 del self.owners[partition]
-        self.members[member_id] = member = Member(member.said, current)
+        self.members[member_id] = member = ConsumerGroupMember(member.said, current)
         for partition in member.held:
             self.owners[partition] = member_id

@@ -8,8 +8,8 @@ import msgspec
 from ottla.log.model import TopicId
 
 from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR
-from .consumer_state import ConsumerGroupState, Member
-from .outcome import Draft, FindTopic, Topics
+from .consumer_state import ConsumerGroupMember, ConsumerGroupState
+from .outcome import DecisionBuilder, FindTopic, TopicLookup
 from .records import (
     CONSUMER_GROUP,
     TARGET,
@@ -20,14 +20,14 @@ from .records import (
 )
 
 
-class Decision(Draft[ConsumerGroupState]):
+class ConsumerGroupDecision(DecisionBuilder[ConsumerGroupState]):
     """The records of a decision about a consumer group."""
 
     def __init__(self, group: ConsumerGroupState) -> None:
         super().__init__(group, ConsumerGroupState.copy)
 
 
-def retarget(decision: Decision, topics: Topics, *, changed: bool) -> None:
+def retarget(decision: ConsumerGroupDecision, topics: TopicLookup, *, changed: bool) -> None:
     """Start a new group epoch if members, subscriptions or topics have changed, and compute its target assignment."""
     group = decision.group
     wanted = {member_id: names_read(member, topics) for member_id, member in group.members.items()}
@@ -53,7 +53,7 @@ def assignor_of(group: ConsumerGroupState) -> str:
     return min(votes, key=lambda name: (-votes[name], name)) if votes else DEFAULT_ASSIGNOR
 
 
-def names_read(member: Member, topics: Topics) -> set[str]:
+def names_read(member: ConsumerGroupMember, topics: TopicLookup) -> set[str]:
     """Return the topics to which a member subscribes, by name and by regular expression."""
     regex = member.said.regex
     return {*member.said.topics, *(topics.matching(regex) if regex else ())}

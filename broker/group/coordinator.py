@@ -3,22 +3,23 @@
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
-from ottla.log.environment.chance import Chance, new_id
+from ottla.broker.errors import ApiError
+from ottla.log.environment.chance import RandomSource, new_id
 from ottla.log.model import LeaderEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import GROUP_ID_BYTES_MAX
 from ottla.raft.metadata.image import MetadataImage
 
-from ..coordinator.hosting import Hosting
-from ..queue.share_states import ShareStates
+from ..coordinator.hosting import CoordinatorRuntime
+from ..queue.share_states import Persister
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .hosted import HostedShard
+from .hosted import GroupCoordinatorContext
 from .internal_topic import INTERNAL_TOPIC
 from .matched_topics import MatchedTopics
-from .outcome import GroupLimits, GroupRefused
-from .shard import Shard
-from .share.upkeep import Upkeep
+from .outcome import GroupLimits
+from .shard import GroupCoordinatorShard
+from .share.upkeep import ShareStateInitializer
 
 
 def why_illegal_id(group_id: str, *, may_be_empty: bool = False) -> str | None:
@@ -32,10 +33,10 @@ def why_illegal_id(group_id: str, *, may_be_empty: bool = False) -> str | None:
     return f"the group id has {size} bytes, not up to {GROUP_ID_BYTES_MAX}" if size > GROUP_ID_BYTES_MAX else None
 
 
-class GroupCoordinator(Hosting[HostedShard]):
+class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     """Coordinates the groups of this broker.
 
-    ``create_topic`` is explained at ``Hosting``. ``share_states`` stores the progress of share groups.
+    ``create_topic`` is explained at ``CoordinatorRuntime``. ``share_states`` stores the progress of share groups.
     """
 
     topic_name = INTERNAL_TOPIC
@@ -44,15 +45,15 @@ class GroupCoordinator(Hosting[HostedShard]):
         self,
         *,
         manager: ReplicaManager,
-        chance: Chance,
+        chance: RandomSource,
         limits: GroupLimits,
         create_topic: Callable[[], Coroutine[Any, Any, None]],
         commit_timeout_s: float,
         sweep_s: float,
-        share_states: ShareStates,
+        share_states: Persister,
     ) -> None:
         super().__init__(manager, create_topic, sweep_s)
-        self.upkeep = Upkeep(share_states)
+        self.upkeep = ShareStateInitializer(share_states)
         self._chance = chance
         self._limits = limits
         self._commit_timeout_s = commit_timeout_s
@@ -67,13 +68,13 @@ class GroupCoordinator(Hosting[HostedShard]):
 
     # --- shards ------------------------------------------------------------------------------------------------------
 
-    def shard_of(self, group_id: str, *, may_be_empty: bool = False) -> HostedShard:
+    def shard_of(self, group_id: str, *, may_be_empty: bool = False) -> GroupCoordinatorContext:
         """Return the shard of a group that this broker coordinates.
 
-        Raises GroupRefused: INVALID_GROUP_ID, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+        Raises ApiError: INVALID_GROUP_ID, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
         """
         if (reason := why_illegal_id(group_id, may_be_empty=may_be_empty)) is not None:
-            raise GroupRefused(ErrorCode.INVALID_GROUP_ID, reason)
+            raise ApiError(ErrorCode.INVALID_GROUP_ID, reason)
         shard = self.hosted(group_id)
         self._look_at_topics()
         return shard
@@ -82,25 +83,25 @@ class GroupCoordinator(Hosting[HostedShard]):
         """Return whether this broker coordinates the group now, and the group exists."""
         try:
             return group_id in self.shard_of(group_id).state
-        except GroupRefused:
+        except ApiError:
             return False
 
-    def _host(self, replica: Replica) -> HostedShard:
-        state = Shard(self._limits, self.find_topic, self.matching)
+    def _host(self, replica: Replica) -> GroupCoordinatorContext:
+        state = GroupCoordinatorShard(self._limits, self.find_topic, self.matching)
         state.topics_version = self._version
         state.count_all = self._count_all
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
-        return HostedShard(replica, state, self.clock, self._commit_timeout_s)
+        return GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
 
     def look(self) -> None:
-        """See Hosting.look. Also continues what share groups have begun, perhaps with another coordinator."""
+        """See CoordinatorRuntime.look. Also continues what share groups have begun, perhaps with another coordinator."""
         super().look()
         for shard in self._shards.values():
             for group_id in list(shard.state.unsettled) if shard.loaded else ():
                 self.upkeep.begin(shard, group_id)
 
     async def stop(self) -> None:
-        """See Hosting.stop."""
+        """See CoordinatorRuntime.stop."""
         await self.upkeep.stop()
         await super().stop()
 

@@ -4,12 +4,12 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from ottla.protocol.records import ConfigEntry
+from ottla.protocol.admin import ConfigEntry
 from ottla.raft.metadata.config_values import canonical
 from ottla.raft.metadata.group_configs import GROUP_CONFIGS, group_configs_at
 
-from ..config import Settings
 from ..queue.limits import value_for_all_groups
+from ..settings import Settings
 from .outcome import GroupLimits
 
 _LIMITS = {

@@ -2,17 +2,19 @@
 
 from collections.abc import Callable, Mapping
 
+from ottla.broker.errors import ApiError
 from ottla.log.batch.markers import Marker
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import CLASSIC, CONSUMER, SHARE, STREAMS, ListedGroup
+from ottla.protocol.group_admin import ListedGroup
+from ottla.protocol.group_fields import CLASSIC, CONSUMER, SHARE, STREAMS
 
 from . import consumer_group, offsets
 from .classic_state import ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .consumer_target import names_read
 from .group_configs import limits_with
-from .offsets import Offsets
-from .outcome import FindTopic, GroupLimits, GroupRefused, Topics
+from .offsets import OffsetMetadataManager
+from .outcome import FindTopic, GroupLimits, TopicLookup
 from .records import (
     CONSUMER_GROUP,
     GROUP,
@@ -31,7 +33,7 @@ from .streams.describe import state_of
 from .streams.membership import forget
 from .streams.state import StreamsGroupState
 
-Group = ClassicGroup | ConsumerGroupState | ShareGroupState | StreamsGroupState
+AnyGroup = ClassicGroup | ConsumerGroupState | ShareGroupState | StreamsGroupState
 _KINDS: dict[int, type[ShareGroupState | StreamsGroupState]] = {
     **dict.fromkeys(share.KINDS, ShareGroupState),
     **dict.fromkeys(streams.KINDS, StreamsGroupState),
@@ -52,10 +54,10 @@ class GroupTable:
     ) -> None:
         self.limits = limits
         self.find_topic = find_topic
-        self.topics = Topics(find_topic, matching or (lambda pattern: ()))
+        self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()))
         self.topics_version = 0
-        self.groups: dict[str, Group] = {}
-        self.offsets = Offsets()
+        self.groups: dict[str, AnyGroup] = {}
+        self.offsets = OffsetMetadataManager()
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
         self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
         self.unsettled: set[str] = set()  # share groups whose progress must still be stored or removed
@@ -108,7 +110,7 @@ class GroupTable:
             del self.groups[group_id]
 
     @staticmethod
-    def forget_group(group: Group) -> list[GroupRecord]:
+    def forget_group(group: AnyGroup) -> list[GroupRecord]:
         """Return tombstones for the group, without those for its offsets."""
         if isinstance(group, ConsumerGroupState):
             return consumer_group.forget(group)
@@ -122,11 +124,11 @@ class GroupTable:
         return len(self.groups), len(self.offsets)
 
     def check_room(self, *, joins: bool, group_id: str) -> None:
-        """Raise GroupRefused if the request would create a group, and this broker has reached ``group.max.groups``."""
+        """Raise ApiError if the request would create a group, and this broker has reached ``group.max.groups``."""
         if group_id in (self.groups if joins else self.offsets):
             return
         if self.count_all()[0 if joins else 1] >= self.limits.groups_max:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"this broker already coordinates {self.limits.groups_max} groups, the limit of group.max.groups",
             )
@@ -134,14 +136,12 @@ class GroupTable:
     # --- whole groups ------------------------------------------------------------------------------------------------
 
     def delete(self, group_id: str) -> list[GroupRecord]:
-        """Return tombstones for a group and its offsets. Raises GroupRefused."""
+        """Return tombstones for a group and its offsets. Raises ApiError."""
         group = self.groups.get(group_id)
         if group is None and group_id not in self.offsets:
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
         if group is not None and (group.members or (isinstance(group, ClassicGroup) and group.pending)):
-            raise GroupRefused(
-                ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first"
-            )
+            raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
         records = list(offsets.tombstones(group_id, self.offsets.places(group_id)))
         return records + (self.forget_group(group) if group is not None else [])
 
@@ -172,7 +172,7 @@ class GroupTable:
             records += self.forget_group(group)
         return records
 
-    def read_topics(self, group: Group | None) -> set[str] | None:
+    def read_topics(self, group: AnyGroup | None) -> set[str] | None:
         """Return the topics that the members read, or None if only the members know.
 
         That is so for groups that are not of consumers, and during a rebalance, after which a group may read other

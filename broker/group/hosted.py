@@ -7,23 +7,26 @@ from contextlib import suppress
 import structlog
 from msgspec.structs import replace
 
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.markers import Marker, read_marker
-from ottla.log.batch.records import BatchBuilder, RecordBatch, batches_in
+from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.environment.clock import Clock
 from ottla.log.model import Offset
+from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import GroupResponse, OffsetFetchRequest
+from ottla.protocol.groups import GroupResponse
 
-from ..coordinator.hosted import Hosted
-from ..coordinator.record_wire import BadRecord
-from ..replication.replica import Refused, Replica
+from ..coordinator.hosted import CoordinatorContext
+from ..coordinator.record_wire import BadCoordinatorRecord
+from ..replication.replica import Replica
 from .offsets import must_wait
-from .outcome import Outcome
+from .outcome import GroupResult
 from .record_codec import decode_record, encode_key, encode_value
 from .records import GroupRecord
 from .refusals import OneGroupRequest, coordinator_error, refusal
-from .shard import Shard
+from .shard import GroupCoordinatorShard
 
 log = structlog.get_logger(__name__)
 
@@ -31,32 +34,32 @@ STABLE_S = 0.5
 """How long a request for stable offsets waits for transactions to end. Kafka's clients ask again after fixed pauses."""
 
 
-class HostedShard(Hosted[Shard, GroupRecord, OneGroupRequest, GroupResponse]):
+class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRecord, OneGroupRequest, GroupResponse]):
     """One shard of groups in one leader epoch. ``state`` is valid only after ``loaded``."""
 
     what = "the group"
 
-    def __init__(self, replica: Replica, state: Shard, clock: Clock, commit_timeout_s: float) -> None:
+    def __init__(self, replica: Replica, state: GroupCoordinatorShard, clock: Clock, commit_timeout_s: float) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
         self._changed = asyncio.Event()  # set by the next append
 
     @staticmethod
     def encode(records: list[GroupRecord], now_ms: int) -> bytes:
-        """See Hosted.encode."""
+        """See CoordinatorContext.encode."""
         return make_batch(records, now_ms)
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
-        """See Hosted.decode."""
+        """See CoordinatorContext.decode."""
         return decode_batches(data)
 
     def refusal(self, request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
-        """See Hosted.refusal."""
+        """See CoordinatorContext.refusal."""
         return refusal(request, error, message)
 
     @staticmethod
     def append_error(error: ErrorCode) -> ErrorCode:
-        """See Hosted.append_error."""
+        """See CoordinatorContext.append_error."""
         return coordinator_error(error)
 
     # --- transactions ------------------------------------------------------------------------------------------------
@@ -84,12 +87,12 @@ class HostedShard(Hosted[Shard, GroupRecord, OneGroupRequest, GroupResponse]):
                     await self._changed.wait()
 
     def close(self) -> None:
-        """See Hosted.close."""
+        """See CoordinatorContext.close."""
         super().close()
         self._note_change()
 
     def report_loaded(self, records: int, seconds: float) -> None:
-        """See Hosted.report_loaded."""
+        """See CoordinatorContext.report_loaded."""
         log.info(
             "groups.loaded",
             partition=str(self.replica.name),
@@ -107,8 +110,8 @@ class HostedShard(Hosted[Shard, GroupRecord, OneGroupRequest, GroupResponse]):
             records = self.state.sweep(group_id, self._clock.now_ms())
             if records:
                 try:
-                    self.carry_out(Outcome(records))
-                except Refused as refused:
+                    self.carry_out(GroupResult(records))
+                except ApiError as refused:
                     log.warning("groups.not_swept", group=group_id, problem=str(refused))
                     return
 
@@ -162,7 +165,7 @@ def _decode_batch(batch: RecordBatch) -> Iterator[tuple[GroupRecord, int]]:
     for record in batch.records():
         try:
             parsed = decode_record(record.key or b"", record.value)
-        except BadRecord as error:
+        except BadCoordinatorRecord as error:
             log.error("groups.bad_record", offset=record.offset, problem=str(error))
             continue
         if parsed is not None:

@@ -1,12 +1,12 @@
 """The internal topic `__consumer_offsets`."""
 
 from ottla.log.model import BrokerId
-from ottla.protocol.groups import INTERNAL_TOPICS
+from ottla.protocol.group_fields import INTERNAL_TOPICS
 from ottla.raft.metadata.image import MetadataImage
 
 INTERNAL_TOPIC = "__consumer_offsets"
 
-CONFIGS = {
+OFFSETS_TOPIC_CONFIGS = {
     "cleanup.policy": "compact",
     "segment.bytes": str(100 << 20),  # small segments: a failover reads what is not compacted yet
     "max.message.bytes": str(16 << 20),  # a batch has one decision, even for a group of a thousand members

@@ -5,16 +5,18 @@ A partition that a member may still be reading is never given to another member.
 
 from collections.abc import Iterable, Mapping
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
+from ottla.protocol.classic_groups import JoinProtocol
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import CLASSIC, JoinProtocol
+from ottla.protocol.group_fields import CLASSIC
 from ottla.protocol.subscriptions import decode_assignment, decode_subscription, encode_assignment
 
 from .classic_state import CONSUMERS, ClassicGroup, ClassicMember
 from .consumer_group import forget
 from .consumer_state import ConsumerGroupState
 from .consumer_target import names_read
-from .outcome import FindTopic, GroupLimits, GroupRefused, Topics
+from .outcome import FindTopic, GroupLimits, TopicLookup
 from .records import (
     CONSUMER_GROUP,
     CURRENT,
@@ -24,6 +26,7 @@ from .records import (
     TARGET,
     TARGET_MEMBER,
     UNREVOKED,
+    AssignedPartitions,
     ClassicMetadata,
     ConsumerGroupValue,
     CurrentValue,
@@ -31,7 +34,6 @@ from .records import (
     GroupRecord,
     MemberKey,
     MemberValue,
-    Partitions,
     TargetMemberValue,
     TargetValue,
 )
@@ -40,7 +42,7 @@ from .records import (
 
 
 def check_upgrade(group: ClassicGroup, limits: GroupLimits) -> None:
-    """Raise GroupRefused if this classic group may not become a consumer group."""
+    """Raise ApiError if this classic group may not become a consumer group."""
     if not limits.upgrade:
         why = "group.consumer.migration.policy forbids a change of the protocol while it has members"
     elif group.protocol_type != CONSUMERS:
@@ -49,7 +51,7 @@ def check_upgrade(group: ClassicGroup, limits: GroupLimits) -> None:
         why = f"a consumer group has at most {limits.consumer_size_max}"
     else:
         return
-    raise GroupRefused(
+    raise ApiError(
         ErrorCode.GROUP_ID_NOT_FOUND,
         f"{group.group_id} is a {CLASSIC} group with {len(group.members)} members, and {why}",
     )
@@ -58,13 +60,13 @@ def check_upgrade(group: ClassicGroup, limits: GroupLimits) -> None:
 def upgrade(group: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> list[GroupRecord]:
     """Return the records that convert a classic group with its members to a consumer group.
 
-    The group's generation becomes the group epoch. Raises GroupRefused.
+    The group's generation becomes the group epoch. Raises ApiError.
     """
     check_upgrade(group, limits)
     group_id, epoch = group.group_id, group.generation
     said = {member_id: _said(group, member) for member_id, member in group.members.items()}
     taken: set[TopicIdPartition] = set()
-    assigned: dict[str, Partitions] = {}
+    assigned: dict[str, AssignedPartitions] = {}
     for member_id, member in group.members.items():  # given to several members: the first keeps it
         given = _assigned(group, member) or said[member_id][1]  # nothing assigned yet: what it joined with
         assigned[member_id] = ids_of(given, find_topic) - taken
@@ -117,14 +119,14 @@ def metadata_of(session_timeout_ms: int, protocols: Iterable[JoinProtocol]) -> C
     return ClassicMetadata(session_timeout_ms, tuple((each.name, bytes(each.metadata)) for each in protocols))
 
 
-def _unreadable(group: ClassicGroup, member: ClassicMember, error: ValueError) -> GroupRefused:
-    return GroupRefused(
+def _unreadable(group: ClassicGroup, member: ClassicMember, error: ValueError) -> ApiError:
+    return ApiError(
         ErrorCode.GROUP_ID_NOT_FOUND,
         f"{group.group_id} is a {CLASSIC} group, and its member {member.member_id} is not a consumer: {error}",
     )
 
 
-def ids_of(partitions: Iterable[TopicPartition], find_topic: FindTopic) -> Partitions:
+def ids_of(partitions: Iterable[TopicPartition], find_topic: FindTopic) -> AssignedPartitions:
     """Return partitions with their topic ids. Those that do not exist any more are left out."""
     found = ((find_topic(topic), number) for topic, number in partitions)
     return frozenset(TopicIdPartition(topic[0], n) for topic, n in found if topic is not None and 0 <= n < topic[1])
@@ -150,7 +152,7 @@ def may_downgrade(group: ConsumerGroupState, limits: GroupLimits) -> bool:
     )
 
 
-def downgrade(group: ConsumerGroupState, topics: Topics) -> ClassicGroup:
+def downgrade(group: ConsumerGroupState, topics: TopicLookup) -> ClassicGroup:
     """Return the classic group that these members form from now on.
 
     The group epoch becomes the generation, and each member keeps its partitions. A rebalance must follow, to choose a
@@ -182,13 +184,13 @@ def downgrade_records(group: ConsumerGroupState, classic: ClassicGroup, now_ms: 
     return [*forget(group), classic.record(now_ms, {m.member_id: m.assignment for m in classic.members.values()})]
 
 
-def names_of(group: ConsumerGroupState, topics: Topics) -> dict[TopicId, str]:
+def names_of(group: ConsumerGroupState, topics: TopicLookup) -> dict[TopicId, str]:
     """Return the names of all topics to which the group subscribes, by id."""
     names = {name for member in group.members.values() for name in names_read(member, topics)}
     return {found[0]: name for name in names if (found := topics.find(name)) is not None}
 
 
-def assignment_bytes(partitions: Partitions, names: Mapping[TopicId, str]) -> bytes:
+def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str]) -> bytes:
     """Encode an assignment for the classic protocol. Topics without a name are deleted or no longer read."""
     named = (TopicPartition(names[each.topic_id], each.partition) for each in partitions if each.topic_id in names)
     return encode_assignment(named)

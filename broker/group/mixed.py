@@ -5,8 +5,8 @@ join says which partitions it still owns, and the sync returns its new assignmen
 member epoch. None of these members becomes a leader.
 """
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.broker.errors import ApiError
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
     JoinGroupRequest,
@@ -18,17 +18,18 @@ from ottla.protocol.groups import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.subscriptions import MemberSubscription, decode_subscription
 
-from ..coordinator.outcome import Waiter
+from ..coordinator.outcome import ResponseHandle
 from ..coordinator.timers import Timers
-from .classic_rebalance import PENDING, REVOKE, SESSION, SYNC, TimerKey, check_session, rebalance_ms
+from .classic_rebalance import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, rebalance_ms
 from .classic_state import CONSUMERS
 from .consumer_group import remove, subscription_of, take_over
-from .consumer_state import ConsumerGroupState, Member
-from .consumer_target import Decision, retarget
+from .consumer_state import ConsumerGroupMember, ConsumerGroupState
+from .consumer_target import ConsumerGroupDecision, retarget
 from .migration import assignment_bytes, ids_of, metadata_of, names_of
-from .outcome import GroupLimits, GroupRefused, Outcome, Reply, Topics
+from .outcome import GroupLimits, GroupReply, GroupResult, TopicLookup
 from .reconcile import reconcile
 from .records import CURRENT, MEMBER, UNRELEASED, UNREVOKED, ClassicMetadata, MemberValue
 
@@ -39,7 +40,7 @@ class MixedProtocol:
     ``pending`` has, by group, ids given to members that have not joined (KIP-394).
     """
 
-    def __init__(self, limits: GroupLimits, timers: Timers[TimerKey], topics: Topics) -> None:
+    def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey], topics: TopicLookup) -> None:
         self._limits = limits
         self._timers = timers
         self._topics = topics
@@ -51,21 +52,21 @@ class MixedProtocol:
         self,
         group: ConsumerGroupState,
         request: JoinGroupRequest,
-        waiter: Waiter,
+        waiter: ResponseHandle,
         new_id: str,
         topics_changed: bool,
         now_s: float,
-    ) -> Outcome:
-        """Decide on a JoinGroup request. It is answered at once, without waiting for others. Raises GroupRefused."""
+    ) -> GroupResult:
+        """Decide on a JoinGroup request. It is answered at once, without waiting for others. Raises ApiError."""
         subscription = self._check_join(group, request)
         instance_id = request.group_instance_id
         if not request.member_id and instance_id is None and request.needs_member_id:
             self._check_room(group, new_id)
             self.pending.setdefault(group.group_id, set()).add(new_id)
             self._timers.set((PENDING, group.group_id, new_id), now_s + request.session_timeout_ms / 1000)
-            return Outcome(replies=[(waiter, JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id=new_id))])
+            return GroupResult(replies=[(waiter, JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id=new_id))])
         member_id = request.member_id or new_id
-        decision = Decision(group)
+        decision = ConsumerGroupDecision(group)
         before = self._admit(decision, request, member_id)
         said = self._said(request, subscription)
         known = decision.group.members.get(member_id)
@@ -86,25 +87,25 @@ class MixedProtocol:
             protocol_name=request.protocols[0].name,
         )
 
-        def accept() -> list[Reply]:
+        def accept() -> list[GroupReply]:
             self._forget_pending(group.group_id, member_id)
             self._timers.cancel((REVOKE, group.group_id, member_id))
             self._timers.set((SESSION, group.group_id, member_id), now_s + request.session_timeout_ms / 1000)
             self._timers.set((SYNC, group.group_id, member_id), now_s + rebalance_ms(request) / 1000)
             return []
 
-        return Outcome(decision.records, [(waiter, response)], accept)
+        return GroupResult(decision.records, [(waiter, response)], accept)
 
     def _check_join(self, group: ConsumerGroupState, request: JoinGroupRequest) -> MemberSubscription:
         check_session(self._limits, request)
         names = [protocol.name for protocol in request.protocols]
         if request.protocol_type != CONSUMERS or not names or not _supports(group, names, request.member_id):
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the group's other members support none of {', '.join(names)}"
             )
         joined = group.members.get(request.member_id)
         if not (self._limits.upgrade or self._limits.downgrade or (joined is not None and joined.classic)):
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
                 f"{group.group_id} is a consumer group with {len(group.members)} members, and "
                 "group.consumer.migration.policy forbids members with the classic protocol",
@@ -112,20 +113,20 @@ class MixedProtocol:
         try:
             return decode_subscription(request.protocols[0].metadata)
         except ValueError as error:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the subscription is not a consumer's: {error}"
             ) from error
 
     def _check_room(self, group: ConsumerGroupState, member_id: str) -> None:
         others = self.pending.get(group.group_id, set()) - {member_id}
         if len(group.members) + len(others) >= self._limits.consumer_size_max:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the group already has {self._limits.consumer_size_max} members, the limit of group.consumer.max.size",
             )
 
     def _admit(
-        self, decision: Decision, request: JoinGroupRequest, member_id: str
+        self, decision: ConsumerGroupDecision, request: JoinGroupRequest, member_id: str
     ) -> tuple[tuple[str, ...], str | None] | None:
         """Add the member, or let it replace a static member. Returns its previous subscription, or None."""
         group, instance_id = decision.group, request.group_instance_id
@@ -152,29 +153,31 @@ class MixedProtocol:
 
     # --- sync, heartbeat, leave --------------------------------------------------------------------------------------
 
-    def sync(self, group: ConsumerGroupState, request: SyncGroupRequest, waiter: Waiter, now_s: float) -> Outcome:
-        """Decide on a SyncGroup request. Raises GroupRefused."""
+    def sync(
+        self, group: ConsumerGroupState, request: SyncGroupRequest, waiter: ResponseHandle, now_s: float
+    ) -> GroupResult:
+        """Decide on a SyncGroup request. Raises ApiError."""
         member = require(group, request.member_id, request.group_instance_id)
         _require_generation(member, request.generation_id)
         chosen = _metadata(member).protocols[0][0]
         named = (request.protocol_type or CONSUMERS, request.protocol_name or chosen)
         if named != (CONSUMERS, chosen):
-            raise GroupRefused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the member uses {chosen} ({CONSUMERS})")
+            raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the member uses {chosen} ({CONSUMERS})")
         assignment = assignment_bytes(member.current.assigned, names_of(group, self._topics))
         response = SyncGroupResponse(ErrorCode.NONE, CONSUMERS, chosen, assignment)
         self._timers.cancel((SYNC, group.group_id, request.member_id))
         self.touch(group, request.member_id, now_s)
-        return Outcome(replies=[(waiter, response)])
+        return GroupResult(replies=[(waiter, response)])
 
     def heartbeat(
         self,
         group: ConsumerGroupState,
         request: HeartbeatRequest,
-        waiter: Waiter,
+        waiter: ResponseHandle,
         topics_changed: bool,
         now_s: float,
-    ) -> Outcome:
-        """Decide on a heartbeat. Raises GroupRefused.
+    ) -> GroupResult:
+        """Decide on a heartbeat. Raises ApiError.
 
         The answer is REBALANCE_IN_PROGRESS if the member's assignment can change. The member must then join again in
         time.
@@ -182,21 +185,21 @@ class MixedProtocol:
         member = require(group, request.member_id, request.group_instance_id)
         _require_generation(member, request.generation_id)
         self.touch(group, request.member_id, now_s)
-        decision = Decision(group)
+        decision = ConsumerGroupDecision(group)
         if topics_changed:
             retarget(decision, self._topics, changed=False)
         if not _should_join(decision.group, request.member_id, member):
-            return Outcome(decision.records, [(waiter, HeartbeatResponse(ErrorCode.NONE))])
+            return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.NONE))])
         key = (REVOKE, group.group_id, request.member_id)
         if key not in self._timers:
             self._timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
-        return Outcome(decision.records, [(waiter, HeartbeatResponse(ErrorCode.REBALANCE_IN_PROGRESS))])
+        return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.REBALANCE_IN_PROGRESS))])
 
-    def leave(self, group: ConsumerGroupState, request: LeaveGroupRequest, waiter: Waiter) -> Outcome:
+    def leave(self, group: ConsumerGroupState, request: LeaveGroupRequest, waiter: ResponseHandle) -> GroupResult:
         """Decide on a LeaveGroup request. All members that leave do so in one epoch."""
         gone: dict[str, None] = {}
         left = tuple(self._leave_one(group, leaving, gone) for leaving in request.members)
-        return Outcome(remove(group, gone), [(waiter, LeaveGroupResponse(ErrorCode.NONE, left))])
+        return GroupResult(remove(group, gone), [(waiter, LeaveGroupResponse(ErrorCode.NONE, left))])
 
     def _leave_one(self, group: ConsumerGroupState, leaving: LeavingMember, gone: dict[str, None]) -> LeftMember:
         result = LeftMember(leaving.member_id, leaving.group_instance_id, ErrorCode.NONE)
@@ -208,7 +211,7 @@ class MixedProtocol:
             member_id = group.instances.get(leaving.group_instance_id, "")
         try:
             require(group, member_id, leaving.group_instance_id)
-        except GroupRefused as refused:
+        except ApiError as refused:
             result.error = refused.error
         else:
             gone[member_id] = None
@@ -238,30 +241,30 @@ class MixedProtocol:
                 del self.pending[group_id]
 
 
-def require(group: ConsumerGroupState, member_id: str, instance_id: str | None) -> Member:
-    """Return a member that uses the classic protocol. Raises GroupRefused."""
+def require(group: ConsumerGroupState, member_id: str, instance_id: str | None) -> ConsumerGroupMember:
+    """Return a member that uses the classic protocol. Raises ApiError."""
     if instance_id is not None:
         owner = group.instances.get(instance_id)
         if owner is None:
-            raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
         if owner != member_id:
-            raise GroupRefused(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
+            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
     member = group.members.get(member_id)
     if member is None or not member.classic:
-        raise GroupRefused(
+        raise ApiError(
             ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'} of the classic protocol"
         )
     return member
 
 
-def _require_generation(member: Member, generation: int) -> None:
+def _require_generation(member: ConsumerGroupMember, generation: int) -> None:
     if generation != member.current.epoch:
-        raise GroupRefused(
+        raise ApiError(
             ErrorCode.ILLEGAL_GENERATION, f"generation {generation} is not the present one, {member.current.epoch}"
         )
 
 
-def _should_join(group: ConsumerGroupState, member_id: str, member: Member) -> bool:
+def _should_join(group: ConsumerGroupState, member_id: str, member: ConsumerGroupMember) -> bool:
     """Return whether the member must join again.
 
     That is so if it must give up partitions, if all partitions that it waits for are free, or if its epoch is old.
@@ -282,6 +285,6 @@ def _supports(group: ConsumerGroupState, names: list[str], member_id: str) -> bo
     return any(all(name in dict(_metadata(other).protocols) for other in others) for name in names)
 
 
-def _metadata(member: Member) -> ClassicMetadata:
+def _metadata(member: ConsumerGroupMember) -> ClassicMetadata:
     assert member.said.classic is not None
     return member.said.classic

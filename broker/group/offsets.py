@@ -3,26 +3,26 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from ottla.log.batch.markers import Marker
-from ottla.log.model import Offset, ProducerEpoch, ProducerId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicPartitionKey
+from ottla.protocol.committed_offsets import (
     CommitPartition,
     CommittedPartition,
     FetchedOffset,
     OffsetCommitRequest,
     OffsetFetchRequest,
 )
+from ottla.protocol.error_codes import ErrorCode
 
 from .outcome import FindTopic
-from .pending_offsets import PendingOffsets, TopicAndPartition
+from .pending_offsets import PendingOffsets
 from .records import CommittedOffset, GroupRecord, OffsetCommitKey
 
 
-class Offsets:
+class OffsetMetadataManager:
     """Committed offsets by group, topic name and partition. ``pending`` has those of open transactions."""
 
     def __init__(self) -> None:
-        self._groups: dict[str, dict[TopicAndPartition, CommittedOffset]] = {}
+        self._groups: dict[str, dict[TopicPartitionKey, CommittedOffset]] = {}
         self.pending = PendingOffsets()
 
     def __contains__(self, group_id: str) -> bool:
@@ -37,11 +37,11 @@ class Offsets:
         """Return the ids of all groups with committed or pending offsets."""
         return [*self._groups, *(group_id for group_id in self.pending.groups if group_id not in self._groups)]
 
-    def of(self, group_id: str) -> dict[TopicAndPartition, CommittedOffset]:
+    def of(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         """Return a group's offsets by topic and partition. Empty for an unknown group."""
         return self._groups.get(group_id, {})
 
-    def places(self, group_id: str) -> Collection[TopicAndPartition]:
+    def places(self, group_id: str) -> Collection[TopicPartitionKey]:
         """Return the topics and partitions for which the group has committed or pending offsets."""
         committed, pending = self.of(group_id), self.pending.of(group_id)
         return committed.keys() | pending.keys() if pending else committed
@@ -102,7 +102,9 @@ def _why_not(asked: CommitPartition, find_topic: FindTopic, metadata_bytes_max: 
     return ErrorCode.NONE
 
 
-def fetch(offsets: Offsets, request: OffsetFetchRequest, find_topic: FindTopic) -> tuple[FetchedOffset, ...]:
+def fetch(
+    offsets: OffsetMetadataManager, request: OffsetFetchRequest, find_topic: FindTopic
+) -> tuple[FetchedOffset, ...]:
     """Return committed offsets in the requested order, or all of them, sorted.
 
     If the request wants stable ones, those that a transaction may still change get an error instead.
@@ -112,7 +114,7 @@ def fetch(offsets: Offsets, request: OffsetFetchRequest, find_topic: FindTopic) 
     unstable = waiting if request.require_stable else {}
     pending = waiting if request.with_pending else {}
     lowest = -(2**63) if request.with_negative else 0
-    wanted: Iterable[TopicAndPartition]
+    wanted: Iterable[TopicPartitionKey]
     if request.partitions is None:
         current = {
             where
@@ -130,7 +132,7 @@ def fetch(offsets: Offsets, request: OffsetFetchRequest, find_topic: FindTopic) 
     )
 
 
-def must_wait(offsets: Offsets, request: OffsetFetchRequest) -> bool:
+def must_wait(offsets: OffsetMetadataManager, request: OffsetFetchRequest) -> bool:
     """Return whether the request wants stable offsets, and a transaction may still change one of them."""
     unstable = offsets.pending.of(request.group_id) if request.require_stable else {}
     if request.partitions is None or not unstable:
@@ -139,7 +141,7 @@ def must_wait(offsets: Offsets, request: OffsetFetchRequest) -> bool:
 
 
 def _fetched(
-    where: TopicAndPartition,
+    where: TopicPartitionKey,
     value: CommittedOffset | None,
     waiting: Mapping[ProducerId, CommittedOffset],
     find_topic: FindTopic,
@@ -153,7 +155,7 @@ def _fetched(
     return FetchedOffset(*where, value.offset, value.leader_epoch, value.metadata, value.topic_id, pending=pending)
 
 
-def _is_of_current(where: TopicAndPartition, value: CommittedOffset, find_topic: FindTopic) -> bool:
+def _is_of_current(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
     """Return whether the offset belongs to the topic that has this name now.
 
     A topic unknown to this node counts too.
@@ -162,16 +164,16 @@ def _is_of_current(where: TopicAndPartition, value: CommittedOffset, find_topic:
     return found is None or value.topic_id in (None, found[0])
 
 
-def tombstones(group_id: str, wheres: Iterable[TopicAndPartition]) -> Iterator[GroupRecord]:
+def tombstones(group_id: str, wheres: Iterable[TopicPartitionKey]) -> Iterator[GroupRecord]:
     """Yield tombstones for committed offsets."""
     for topic, partition in wheres:
         yield GroupRecord(OffsetCommitKey(group_id, topic, partition), None)
 
 
 def expired(
-    offsets: Offsets,
+    offsets: OffsetMetadataManager,
     group_id: str,
-    unread: Collection[TopicAndPartition],
+    unread: Collection[TopicPartitionKey],
     empty_since_ms: int,
     now_ms: int,
     retention_ms: int,

@@ -5,33 +5,32 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
 
 from ..coordinator import outcome
-from ..coordinator.outcome import Declined, Waiter
-from .records import GroupKey, GroupRecord, Key, MemberKey, Value
+from ..coordinator.outcome import ResponseHandle
+from .records import GroupKey, GroupRecord, GroupRecordKey, GroupRecordValue, MemberKey
 
-Reply = tuple[Waiter, GroupResponse]
+GroupReply = tuple[ResponseHandle, GroupResponse]
 FindTopic = Callable[[str], tuple[TopicId, int] | None]
 """Returns a topic's id and number of partitions in the newest image, or None."""
 
 
-class Topics(NamedTuple):
+class TopicLookup(NamedTuple):
     """Lookups of topics in the newest image. ``matching`` returns the names that match a valid regular expression."""
 
     find: FindTopic
     matching: Callable[[str], tuple[str, ...]]
 
 
-GroupRefused = Declined
-"""Raised if a group refuses a request."""
-Outcome = outcome.Outcome[GroupRecord, GroupResponse]
+GroupResult = outcome.CoordinatorResult[GroupRecord, GroupResponse]
 """The result of a decision about a group."""
 
 
-class Epochs(Protocol):
+class AssignmentEpochs(Protocol):
     """The assignment of a member, with the epoch in which it was made and the one before."""
 
     @property
@@ -43,19 +42,19 @@ class Epochs(Protocol):
         """Its epoch before."""
 
 
-def check_own_epoch(current: Epochs, epoch: int, *, owns_only_its_own: bool) -> None:
-    """Raise GroupRefused unless a member sends its present epoch, or may continue with the one before.
+def check_own_epoch(current: AssignmentEpochs, epoch: int, *, owns_only_its_own: bool) -> None:
+    """Raise ApiError unless a member sends its present epoch, or may continue with the one before.
 
     It may do so if it has lost the response with its new epoch, and owns nothing that is not assigned to it any more.
     """
     has_lost_answer = owns_only_its_own and epoch == current.previous_epoch < current.epoch
     if epoch != current.epoch and not has_lost_answer:
-        raise GroupRefused(
+        raise ApiError(
             ErrorCode.FENCED_MEMBER_EPOCH, f"member epoch {epoch} is not the present one, {current.epoch}: join again"
         )
 
 
-class Replayed(Protocol):
+class ReplayedGroup(Protocol):
     """The state of a group, which only records change."""
 
     group_id: str
@@ -64,10 +63,10 @@ class Replayed(Protocol):
         """Apply a record."""
 
 
-StateT = TypeVar("StateT", bound=Replayed)
+StateT = TypeVar("StateT", bound=ReplayedGroup)
 
 
-class Draft(Generic[StateT]):
+class DecisionBuilder(Generic[StateT]):
     """The records of a decision, and a copy of the group with these records applied.
 
     Without records, ``group`` is the original. ``copy`` returns a copy of it.
@@ -78,7 +77,7 @@ class Draft(Generic[StateT]):
         self.records: list[GroupRecord] = []
         self._copy = copy
 
-    def write(self, key: Key, value: Value | None) -> None:
+    def write(self, key: GroupRecordKey, value: GroupRecordValue | None) -> None:
         """Add a record, and apply it to the copy."""
         if not self.records:
             self.group = self._copy(self.group)
@@ -86,11 +85,11 @@ class Draft(Generic[StateT]):
         self.records.append(record)
         self.group.replay(record)
 
-    def write_member(self, kind: int, member_id: str, value: Value | None) -> None:
+    def write_member(self, kind: int, member_id: str, value: GroupRecordValue | None) -> None:
         """Add a record for a member."""
         self.write(MemberKey(kind, self.group.group_id, member_id), value)
 
-    def write_group(self, kind: int, value: Value | None) -> None:
+    def write_group(self, kind: int, value: GroupRecordValue | None) -> None:
         """Add a record for the group."""
         self.write(GroupKey(kind, self.group.group_id), value)
 

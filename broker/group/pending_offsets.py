@@ -2,11 +2,9 @@
 
 from collections.abc import Iterator, Mapping
 
-from ottla.log.model import ProducerId
+from ottla.log.model import ProducerId, TopicPartitionKey
 
 from .records import CommittedOffset
-
-TopicAndPartition = tuple[str, int]
 
 
 class PendingOffsets:
@@ -17,21 +15,21 @@ class PendingOffsets:
     """
 
     def __init__(self) -> None:
-        self.groups: dict[str, dict[TopicAndPartition, dict[ProducerId, CommittedOffset]]] = {}  # without empty ones
-        self._written: dict[ProducerId, dict[tuple[str, TopicAndPartition], None]] = {}  # by open transaction
+        self.groups: dict[str, dict[TopicPartitionKey, dict[ProducerId, CommittedOffset]]] = {}  # without empty ones
+        self._written: dict[ProducerId, dict[tuple[str, TopicPartitionKey], None]] = {}  # by open transaction
 
-    def of(self, group_id: str) -> Mapping[TopicAndPartition, Mapping[ProducerId, CommittedOffset]]:
+    def of(self, group_id: str) -> Mapping[TopicPartitionKey, Mapping[ProducerId, CommittedOffset]]:
         """Return a group's pending offsets by topic and partition, and by producer."""
         return self.groups.get(group_id, {})
 
-    def add(self, producer_id: ProducerId, group_id: str, where: TopicAndPartition, value: CommittedOffset) -> None:
+    def add(self, producer_id: ProducerId, group_id: str, where: TopicPartitionKey, value: CommittedOffset) -> None:
         """Note an offset of a producer's transaction, in place of an earlier one."""
         waiting = self.groups.setdefault(group_id, {}).setdefault(where, {})
         waiting.pop(producer_id, None)  # so that the new one is the last
         waiting[producer_id] = value
         self._written.setdefault(producer_id, {})[group_id, where] = None
 
-    def forget(self, group_id: str, where: TopicAndPartition) -> None:
+    def forget(self, group_id: str, where: TopicPartitionKey) -> None:
         """Remove the pending offsets of a partition, because a newer record counts."""
         group = self.groups.get(group_id, {})
         group.pop(where, None)
@@ -40,7 +38,7 @@ class PendingOffsets:
 
     def end(
         self, producer_id: ProducerId, *, commits: bool
-    ) -> Iterator[tuple[str, TopicAndPartition, CommittedOffset]]:
+    ) -> Iterator[tuple[str, TopicPartitionKey, CommittedOffset]]:
         """Remove the offsets of a producer's transaction, and yield those that count from now on."""
         for group_id, where in self._written.pop(producer_id, {}):
             waiting = self.groups.get(group_id, {}).get(where, {})

@@ -6,7 +6,7 @@ from heapq import nsmallest
 from itertools import chain
 from typing import NamedTuple
 
-from ottla.log.model import Offset, TopicIdPartition
+from ottla.log.model import Offset, TopicIdPartition, TopicPartitionKey
 from ottla.protocol.subscriptions import decode_assignment
 
 from .classic_state import CONSUMERS, ClassicGroup
@@ -14,9 +14,6 @@ from .consumer_state import ConsumerGroupState
 from .group_table import GroupTable
 from .streams.describe import partitions_of
 from .streams.state import StreamsGroupState
-
-Place = tuple[str, int]
-"""A topic and a partition number."""
 
 
 class GroupProgress(NamedTuple):
@@ -27,8 +24,8 @@ class GroupProgress(NamedTuple):
 
     group_id: str
     members: int
-    committed: Mapping[Place, Offset]
-    assigned: frozenset[Place] = frozenset()
+    committed: Mapping[TopicPartitionKey, Offset]
+    assigned: frozenset[TopicPartitionKey] = frozenset()
     assigned_by_id: frozenset[TopicIdPartition] = frozenset()
 
 
@@ -49,9 +46,9 @@ def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int)
     return found
 
 
-def _assigned(table: GroupTable, group: object) -> frozenset[Place]:
+def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
     """Return the partitions of the members of a classic group or a streams group."""
-    found: set[Place] = set()
+    found: set[TopicPartitionKey] = set()
     if isinstance(group, ClassicGroup) and group.protocol_type == CONSUMERS:
         for member in group.members.values():
             with suppress(ValueError):  # the group's leader may send any bytes
@@ -63,9 +60,9 @@ def _assigned(table: GroupTable, group: object) -> frozenset[Place]:
     return frozenset(found)
 
 
-def _committed(table: GroupTable, group_id: str) -> dict[Place, Offset]:
+def _committed(table: GroupTable, group_id: str) -> dict[TopicPartitionKey, Offset]:
     """Return the offsets, without negative ones and those of a deleted topic, whose name may have a new topic."""
-    found: dict[Place, Offset] = {}
+    found: dict[TopicPartitionKey, Offset] = {}
     for place, value in table.offsets.of(group_id).items():
         topic = table.find_topic(place[0])
         if topic is not None and value.offset >= 0 and value.topic_id in (None, topic[0]):

@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from ottla.log.model import TopicIdPartition
 
 from .consumer_state import ConsumerGroupState
-from .records import STABLE, UNRELEASED, UNREVOKED, CurrentValue, Partitions
+from .records import STABLE, UNRELEASED, UNREVOKED, AssignedPartitions, CurrentValue
 
 
-def reconcile(group: ConsumerGroupState, member_id: str, owned: Partitions | None) -> CurrentValue:
+def reconcile(group: ConsumerGroupState, member_id: str, owned: AssignedPartitions | None) -> CurrentValue:
     """Return the member's new assignment.
 
     ``owned`` has the partitions that the member reports as its own, or None if the request does not contain them.
@@ -34,8 +34,8 @@ def _given(
     member_id: str,
     current: CurrentValue,
     epoch: int,
-    target: Partitions,
-    kept: Partitions,
+    target: AssignedPartitions,
+    kept: AssignedPartitions,
 ) -> CurrentValue:
     free = frozenset(partition for partition in target - kept if owners.get(partition, member_id) == member_id)
     state = STABLE if kept | free == target else UNRELEASED

@@ -6,8 +6,8 @@ from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 
 from ..coordinator.record_wire import (
     NO_TAGS,
-    BadRecord,
-    Reader,
+    BadCoordinatorRecord,
+    RecordCursor,
     compact,
     compact_array,
     compact_octets,
@@ -28,6 +28,7 @@ from .records import (
     OFFSET_COMMIT,
     TARGET,
     TARGET_MEMBER,
+    AssignedPartitions,
     ClassicGroupValue,
     ClassicMemberValue,
     ClassicMetadata,
@@ -36,14 +37,13 @@ from .records import (
     CurrentValue,
     GroupKey,
     GroupRecord,
-    Key,
+    GroupRecordKey,
+    GroupRecordValue,
     MemberKey,
     MemberValue,
     OffsetCommitKey,
-    Partitions,
     TargetMemberValue,
     TargetValue,
-    Value,
     by_topic,
 )
 from .share import records as share
@@ -55,7 +55,7 @@ from .streams.record_codec import READERS as STREAMS_READERS, encode_streams_val
 # --- encoding --------------------------------------------------------------------------------------------------------
 
 
-def encode_key(key: Key) -> bytes:
+def encode_key(key: GroupRecordKey) -> bytes:
     """Encode a record's key."""
     if isinstance(key, OffsetCommitKey):
         return i16(OFFSET_COMMIT) + string(key.group_id) + string(key.topic) + i32(key.partition)
@@ -64,7 +64,7 @@ def encode_key(key: Key) -> bytes:
     return i16(key.kind) + string(key.group_id)
 
 
-def encode_value(value: Value) -> bytes:
+def encode_value(value: GroupRecordValue) -> bytes:
     """Encode a record's value."""
     if isinstance(value, ShareValue):
         return encode_share_value(value)
@@ -134,7 +134,7 @@ def _classic_metadata(value: ClassicMetadata) -> bytes:
     return i8(1) + i32(value.session_timeout_ms) + protocols + NO_TAGS
 
 
-def _partitions(partitions: Partitions) -> bytes:
+def _partitions(partitions: AssignedPartitions) -> bytes:
     topics = sorted(by_topic(partitions).items())
     return compact_array(topics, lambda topic: uuid(topic[0]) + compact_array(topic[1], i32) + NO_TAGS)
 
@@ -143,69 +143,69 @@ def _partitions(partitions: Partitions) -> bytes:
 
 
 def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
-    """Decode a record. Returns None for types of records that Ottla does not use. Raises BadRecord."""
-    reader = Reader(key)
+    """Decode a record. Returns None for types of records that Ottla does not use. Raises BadCoordinatorRecord."""
+    reader = RecordCursor(key)
     version = reader.i16()
     if version in (0, OFFSET_COMMIT):
-        parsed: Key = OffsetCommitKey(reader.string(), reader.string(), reader.i32())
+        parsed: GroupRecordKey = OffsetCommitKey(reader.string(), reader.string(), reader.i32())
     elif version in _OF_MEMBERS:
         parsed = MemberKey(version, reader.string(), reader.string())
     elif version in _VALUES:
         parsed = GroupKey(version, reader.string())
     else:
         return None
-    return GroupRecord(parsed, None if value is None else _VALUES[version](Reader(value)))
+    return GroupRecord(parsed, None if value is None else _VALUES[version](RecordCursor(value)))
 
 
-def _read_offset(reader: Reader) -> CommittedOffset:
+def _read_offset(reader: RecordCursor) -> CommittedOffset:
     version = reader.i16()
     if version not in (3, 4):
-        raise BadRecord(f"OffsetCommitValue {version} is not supported")
+        raise BadCoordinatorRecord(f"OffsetCommitValue {version} is not supported")
     offset, epoch = Offset(reader.i64()), reader.i32()
     metadata = reader.compact() if version == 4 else reader.string()
     timestamp_ms = reader.i64()
     topic = reader.tags().get(0) if version == 4 else None
-    topic_id = None if topic is None else Reader(topic).uuid()
+    topic_id = None if topic is None else RecordCursor(topic).uuid()
     return CommittedOffset(offset, None if epoch < 0 else LeaderEpoch(epoch), metadata, timestamp_ms, topic_id)
 
 
-def _read_classic(reader: Reader) -> ClassicGroupValue:
+def _read_classic(reader: RecordCursor) -> ClassicGroupValue:
     if (version := reader.i16()) != 3:
-        raise BadRecord(f"GroupMetadataValue {version}")
+        raise BadCoordinatorRecord(f"GroupMetadataValue {version}")
     protocol_type, generation = reader.string(), reader.i32()
     protocol, leader, timestamp_ms = reader.nullable_string(), reader.nullable_string(), reader.i64()
     members = reader.array(lambda: _read_classic_member(reader))
     return ClassicGroupValue(protocol_type, generation, protocol, leader, timestamp_ms, tuple(members))
 
 
-def _read_classic_member(reader: Reader) -> ClassicMemberValue:
+def _read_classic_member(reader: RecordCursor) -> ClassicMemberValue:
     member_id, instance_id, client_id = reader.string(), reader.nullable_string(), reader.string()
     host, rebalance, session = reader.string(), reader.i32(), reader.i32()
     subscription, assignment = reader.octets(), reader.octets()
     return ClassicMemberValue(member_id, instance_id, client_id, rebalance, session, subscription, assignment, host)
 
 
-def _read_group(reader: Reader) -> ConsumerGroupValue:
+def _read_group(reader: RecordCursor) -> ConsumerGroupValue:
     reader.i16()
     epoch = reader.i32()
     hashed = reader.tags().get(0)
-    return ConsumerGroupValue(epoch, 0 if hashed is None else Reader(hashed).i64())
+    return ConsumerGroupValue(epoch, 0 if hashed is None else RecordCursor(hashed).i64())
 
 
-def _read_member(reader: Reader) -> MemberValue:
+def _read_member(reader: RecordCursor) -> MemberValue:
     reader.i16()
     instance_id, rack_id, client_id = reader.nullable_compact(), reader.nullable_compact(), reader.compact()
     client_host = reader.compact()
     topics, regex = reader.compact_array(reader.compact), reader.nullable_compact()
     rebalance_timeout_ms, assignor = reader.i32(), reader.nullable_compact()
     tagged = reader.tags().get(0)
-    classic = None if tagged is None else _read_classic_metadata(Reader(tagged))
+    classic = None if tagged is None else _read_classic_metadata(RecordCursor(tagged))
     return MemberValue(
         instance_id, rack_id, client_id, tuple(topics), rebalance_timeout_ms, assignor, regex, classic, client_host
     )
 
 
-def _read_classic_metadata(reader: Reader) -> ClassicMetadata | None:
+def _read_classic_metadata(reader: RecordCursor) -> ClassicMetadata | None:
     if reader.i8() < 0:
         return None
 
@@ -217,23 +217,23 @@ def _read_classic_metadata(reader: Reader) -> ClassicMetadata | None:
     return ClassicMetadata(reader.i32(), tuple(reader.compact_array(protocol)))
 
 
-def _read_target(reader: Reader) -> TargetValue:
+def _read_target(reader: RecordCursor) -> TargetValue:
     reader.i16()
     return TargetValue(reader.i32())
 
 
-def _read_target_member(reader: Reader) -> TargetMemberValue:
+def _read_target_member(reader: RecordCursor) -> TargetMemberValue:
     reader.i16()
     return TargetMemberValue(_read_partitions(reader))
 
 
-def _read_current(reader: Reader) -> CurrentValue:
+def _read_current(reader: RecordCursor) -> CurrentValue:
     reader.i16()
     epoch, previous, state = reader.i32(), reader.i32(), reader.i8()
     return CurrentValue(epoch, previous, state, _read_partitions(reader), _read_partitions(reader))
 
 
-def _read_partitions(reader: Reader) -> Partitions:
+def _read_partitions(reader: RecordCursor) -> AssignedPartitions:
     def topic() -> list[TopicIdPartition]:
         topic_id = reader.uuid()
         numbers = reader.compact_array(reader.i32)
@@ -244,7 +244,7 @@ def _read_partitions(reader: Reader) -> Partitions:
 
 
 _OF_MEMBERS = {MEMBER, TARGET_MEMBER, CURRENT, *share.OF_MEMBERS, *streams.OF_MEMBERS}
-_VALUES: dict[int, Callable[[Reader], Value]] = {
+_VALUES: dict[int, Callable[[RecordCursor], GroupRecordValue]] = {
     0: _read_offset,
     OFFSET_COMMIT: _read_offset,
     GROUP: _read_classic,

@@ -13,7 +13,7 @@ from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, Topi
 from .share.records import ShareValue
 from .streams.records import StreamsValue
 
-Partitions = frozenset[TopicIdPartition]
+AssignedPartitions = frozenset[TopicIdPartition]
 
 OFFSET_COMMIT, GROUP, CONSUMER_GROUP, MEMBER, TARGET, TARGET_MEMBER, CURRENT = 1, 2, 3, 5, 6, 7, 8
 """Versions of keys. 0 is an older OffsetCommit with the same fields. 4, an early record of KIP-848 for topics, is
@@ -128,7 +128,7 @@ class TargetValue(_Struct, frozen=True):
 class TargetMemberValue(_Struct, frozen=True):
     """The target assignment of a member."""
 
-    partitions: Partitions
+    partitions: AssignedPartitions
 
 
 STABLE, UNREVOKED, UNRELEASED = 0, 1, 2
@@ -145,12 +145,12 @@ class CurrentValue(_Struct, frozen=True):
     epoch: int
     previous_epoch: int
     state: int
-    assigned: Partitions
-    revoking: Partitions = frozenset()
+    assigned: AssignedPartitions
+    revoking: AssignedPartitions = frozenset()
 
 
-Key: TypeAlias = OffsetCommitKey | GroupKey | MemberKey
-Value: TypeAlias = (
+GroupRecordKey: TypeAlias = OffsetCommitKey | GroupKey | MemberKey
+GroupRecordValue: TypeAlias = (
     CommittedOffset
     | ClassicGroupValue
     | ConsumerGroupValue
@@ -169,12 +169,12 @@ class GroupRecord(_Struct, frozen=True):
     ``producer`` is the id and epoch of the producer in whose transaction an offset is committed.
     """
 
-    key: Key
-    value: Value | None
+    key: GroupRecordKey
+    value: GroupRecordValue | None
     producer: tuple[ProducerId, ProducerEpoch] | None = None
 
 
-def by_topic(partitions: Partitions) -> dict[TopicId, list[int]]:
+def by_topic(partitions: AssignedPartitions) -> dict[TopicId, list[int]]:
     """Return sorted partition numbers by topic id."""
     topics: dict[TopicId, list[int]] = {}
     for topic_id, number in sorted(partitions):

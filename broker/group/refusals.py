@@ -1,37 +1,38 @@
 """Creates the error responses of all group requests. No I/O."""
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    AlterShareOffsetsRequest,
-    AlterShareOffsetsResponse,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    DeleteShareOffsetsRequest,
-    DeleteShareOffsetsResponse,
-    DescribeShareOffsetsRequest,
-    DescribeShareOffsetsResponse,
-    GroupResponse,
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
     JoinGroupRequest,
     JoinGroupResponse,
     LeaveGroupRequest,
     LeaveGroupResponse,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from ottla.protocol.committed_offsets import (
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetFetchRequest,
     OffsetFetchResponse,
-    OpenQueueRequest,
-    OpenQueueResponse,
+)
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.groups import GroupResponse
+from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    AlterShareOffsetsResponse,
+    DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse,
+    DescribeShareOffsetsRequest,
+    DescribeShareOffsetsResponse,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
-    StreamsGroupHeartbeatRequest,
-    StreamsGroupHeartbeatResponse,
-    SyncGroupRequest,
-    SyncGroupResponse,
 )
+from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
 
 DirectRequest = (
     JoinGroupRequest

@@ -6,37 +6,32 @@ group is not in the log, so decisions change it at once.
 
 from collections.abc import Callable
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    JOIN_EPOCH,
-    LEAVE_EPOCH,
-    STATIC_LEAVE_EPOCH,
+from ottla.broker.errors import ApiError
+from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
+from ottla.protocol.committed_offsets import (
     CommittedPartition,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    HeartbeatRequest,
-    JoinGroupRequest,
-    LeaveGroupRequest,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetFetchRequest,
     OffsetFetchResponse,
-    StreamsGroupHeartbeatRequest,
-    SyncGroupRequest,
 )
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_fields import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
 
-from ..coordinator.outcome import Waiter
+from ..coordinator.outcome import ResponseHandle
 from ..coordinator.timers import Timers
 from . import consumer_group, migration, offsets
 from .classic import ClassicProtocol
-from .classic_rebalance import JOIN, PENDING, REVOKE, SESSION, SYNC, TimerKey
+from .classic_rebalance import JOIN, PENDING, REVOKE, SESSION, SYNC, GroupTimerKey
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
-from .group_table import Group, GroupTable
+from .group_table import AnyGroup, GroupTable
 from .mixed import MixedProtocol
-from .outcome import FindTopic, GroupLimits, GroupRefused, Outcome, Reply
+from .outcome import FindTopic, GroupLimits, GroupReply, GroupResult
 from .records import (
     CURRENT,
     TARGET,
@@ -56,14 +51,14 @@ DOWNGRADE = "downgrade"
 CLASSIC_REQUESTS = JoinGroupRequest | SyncGroupRequest | HeartbeatRequest | LeaveGroupRequest
 
 
-class Shard(GroupTable):
+class GroupCoordinatorShard(GroupTable):
     """Decides on the requests to all groups of one partition."""
 
     def __init__(
         self, limits: GroupLimits, find_topic: FindTopic, matching: Callable[[str], tuple[str, ...]] | None = None
     ) -> None:
         super().__init__(limits, find_topic, matching)
-        self.timers: Timers[TimerKey] = Timers()
+        self.timers: Timers[GroupTimerKey] = Timers()
         self.classic = ClassicProtocol(limits, self.timers)
         self.mixed = MixedProtocol(limits, self.timers, self.topics)
         self.streams = StreamsProtocol(
@@ -90,9 +85,9 @@ class Shard(GroupTable):
     # --- the classic protocol ----------------------------------------------------------------------------------------
 
     def answer_classic(
-        self, request: CLASSIC_REQUESTS, waiter: Waiter, new_id: str, now_s: float, now_ms: int
-    ) -> Outcome:
-        """Decide on a request of the classic protocol. Raises GroupRefused."""
+        self, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float, now_ms: int
+    ) -> GroupResult:
+        """Decide on a request of the classic protocol. Raises ApiError."""
         group = self.groups.get(request.group_id)
         if isinstance(group, ConsumerGroupState) and group.members:
             return self._answer_mixed(group, request, waiter, new_id, now_s)
@@ -101,7 +96,7 @@ class Shard(GroupTable):
             self.check_room(joins=True, group_id=request.group_id)
             if isinstance(group, ShareGroupState) or (isinstance(group, StreamsGroupState) and group.members):
                 kind = self.listed(request.group_id).group_type
-                raise GroupRefused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"{request.group_id} is a {kind} group")
+                raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"{request.group_id} is a {kind} group")
             if isinstance(group, ConsumerGroupState | StreamsGroupState):
                 upgrade = self.forget_group(group)
                 group = None
@@ -116,7 +111,7 @@ class Shard(GroupTable):
             outcome.records[:0] = upgrade
             return outcome
         if not isinstance(group, ClassicGroup):
-            raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no classic group {request.group_id}")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no classic group {request.group_id}")
         if isinstance(request, SyncGroupRequest):
             return self.classic.sync(group, request, waiter, now_s, now_ms)
         if isinstance(request, HeartbeatRequest):
@@ -124,9 +119,9 @@ class Shard(GroupTable):
         return self.classic.leave(group, request, waiter, now_s, now_ms)
 
     def _answer_mixed(
-        self, group: ConsumerGroupState, request: CLASSIC_REQUESTS, waiter: Waiter, new_id: str, now_s: float
-    ) -> Outcome:
-        """Decide on a request of a classic member in a consumer group. Raises GroupRefused."""
+        self, group: ConsumerGroupState, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float
+    ) -> GroupResult:
+        """Decide on a request of a classic member in a consumer group. Raises ApiError."""
         version, group_id = self.topics_version, request.group_id
         changed = self.seen_topics.get(group_id) != version
         if isinstance(request, SyncGroupRequest):
@@ -141,14 +136,14 @@ class Shard(GroupTable):
                 return outcome  # the member got its id, but has not joined yet
         return self._watched(outcome, group_id, now_s, version)
 
-    def _watched(self, outcome: Outcome, group_id: str, now_s: float, version: int | None = None) -> Outcome:
+    def _watched(self, outcome: GroupResult, group_id: str, now_s: float, version: int | None = None) -> GroupResult:
         """Return ``outcome`` with the steps that follow a change of a consumer group's members.
 
         ``version`` is the version of the topics for which the target was computed.
         """
         accept = outcome.accept
 
-        def then() -> list[Reply]:
+        def then() -> list[GroupReply]:
             if version is not None:
                 self.seen_topics[group_id] = version
             self.rebalances += any(r.key == GroupKey(TARGET, group_id) for r in outcome.records)
@@ -161,9 +156,9 @@ class Shard(GroupTable):
     # --- the consumer protocol ---------------------------------------------------------------------------------------
 
     def answer_consumer(
-        self, request: ConsumerGroupHeartbeatRequest, waiter: Waiter, new_id: str, now_s: float
-    ) -> Outcome:
-        """Decide on a heartbeat of the consumer protocol. Raises GroupRefused."""
+        self, request: ConsumerGroupHeartbeatRequest, waiter: ResponseHandle, new_id: str, now_s: float
+    ) -> GroupResult:
+        """Decide on a heartbeat of the consumer protocol. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
             self.check_room(joins=True, group_id=request.group_id)
         found = self.groups.get(request.group_id)
@@ -191,7 +186,7 @@ class Shard(GroupTable):
             self.seen_topics.get(request.group_id) != version,
         )
 
-        def accept() -> list[Reply]:
+        def accept() -> list[GroupReply]:
             now = self.groups.get(request.group_id)
             replies = self._upgraded(found, now, now_s) if isinstance(found, ClassicGroup) else []
             if isinstance(now, ConsumerGroupState):
@@ -201,13 +196,15 @@ class Shard(GroupTable):
                 self._watch_revocation(now, member_id, now_s, anew=stepped)
             return replies
 
-        outcome = Outcome([*before, *records], [(waiter, response)], accept)
+        outcome = GroupResult([*before, *records], [(waiter, response)], accept)
         return self._watched(outcome, request.group_id, now_s) if outcome.records else outcome
 
-    def _leave(self, group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest, waiter: Waiter) -> Outcome:
+    def _leave(
+        self, group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest, waiter: ResponseHandle
+    ) -> GroupResult:
         records = consumer_group.leave(group, request)
         response = ConsumerGroupHeartbeatResponse(ErrorCode.NONE, request.member_id, request.member_epoch)
-        return Outcome(records, [(waiter, response)])
+        return GroupResult(records, [(waiter, response)])
 
     def _touch(self, group: ConsumerGroupState, member_id: str, now_s: float) -> None:
         if group.members[member_id].classic:
@@ -229,8 +226,10 @@ class Shard(GroupTable):
 
     # --- the streams protocol ----------------------------------------------------------------------------------------
 
-    def answer_streams(self, request: StreamsGroupHeartbeatRequest, waiter: Waiter, now_s: float) -> Outcome:
-        """Decide on a heartbeat of the streams protocol. Raises GroupRefused."""
+    def answer_streams(
+        self, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float
+    ) -> GroupResult:
+        """Decide on a heartbeat of the streams protocol. Raises ApiError."""
         joins = request.member_epoch == JOIN_EPOCH
         if joins:
             self.check_room(joins=True, group_id=request.group_id)
@@ -242,27 +241,27 @@ class Shard(GroupTable):
         outcome.records[:0] = before
         return outcome
 
-    def _replace(self, group: Group, *, joins: bool, kind: str) -> list[GroupRecord]:
+    def _replace(self, group: AnyGroup, *, joins: bool, kind: str) -> list[GroupRecord]:
         """Return the records that end a group without members, so that one of another type can have its name.
 
-        The committed offsets stay. Raises GroupRefused if it has members, or is a share group, which has progress.
+        The committed offsets stay. Raises ApiError if it has members, or is a share group, which has progress.
         """
         if group.members or not joins or isinstance(group, ShareGroupState):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is not a {kind} group")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is not a {kind} group")
         return self.forget_group(group)
 
     # --- changes of the protocol -------------------------------------------------------------------------------------
 
     def _upgrade(self, group: ClassicGroup, request: ConsumerGroupHeartbeatRequest) -> list[GroupRecord]:
-        """Return the records that end a classic group and, if it has members, convert it. Raises GroupRefused."""
+        """Return the records that end a classic group and, if it has members, convert it. Raises ApiError."""
         if not group.members:
             return self.forget_group(group)
         if request.member_epoch != JOIN_EPOCH:
             migration.check_upgrade(group, self.limits)
-            raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}: join at epoch 0")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}: join at epoch 0")
         return migration.upgrade(group, self.limits, self.find_topic)
 
-    def _upgraded(self, before: ClassicGroup, group: Group | None, now_s: float) -> list[Reply]:
+    def _upgraded(self, before: ClassicGroup, group: AnyGroup | None, now_s: float) -> list[GroupReply]:
         if before.pending:
             self.mixed.pending[before.group_id] = before.pending
         if isinstance(group, ConsumerGroupState):
@@ -276,12 +275,12 @@ class Shard(GroupTable):
         if isinstance(group, ConsumerGroupState) and migration.may_downgrade(group, self.limits):
             self.timers.set((DOWNGRADE, group_id, ""), now_s)
 
-    def _downgrade(self, group: ConsumerGroupState, now_s: float, now_ms: int) -> Outcome:
+    def _downgrade(self, group: ConsumerGroupState, now_s: float, now_ms: int) -> GroupResult:
         if not migration.may_downgrade(group, self.limits):
-            return Outcome()
+            return GroupResult()
         classic = migration.downgrade(group, self.topics)
 
-        def accept() -> list[Reply]:
+        def accept() -> list[GroupReply]:
             now = self.groups[group.group_id]
             assert isinstance(now, ClassicGroup)
             for member_id, member in now.members.items():
@@ -292,23 +291,23 @@ class Shard(GroupTable):
             self.classic.loaded(now, now_s, now_ms)
             return []
 
-        return Outcome(migration.downgrade_records(group, classic, now_ms), accept=accept)
+        return GroupResult(migration.downgrade_records(group, classic, now_ms), accept=accept)
 
     # --- offsets -----------------------------------------------------------------------------------------------------
 
-    def commit(self, request: OffsetCommitRequest, waiter: Waiter, now_s: float, now_ms: int) -> Outcome:
-        """Decide on an OffsetCommit request. Raises GroupRefused."""
+    def commit(self, request: OffsetCommitRequest, waiter: ResponseHandle, now_s: float, now_ms: int) -> GroupResult:
+        """Decide on an OffsetCommit request. Raises ApiError."""
         self._check_commit(request, now_s)
         self.check_room(joins=False, group_id=request.group_id)
         records, results = offsets.commit(request, self.find_topic, now_ms, self.limits.metadata_bytes_max)
-        return Outcome(
+        return GroupResult(
             [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]
         )
 
     def _check_commit(self, request: OffsetCommitRequest, now_s: float) -> None:
         group, epoch = self.groups.get(request.group_id), request.generation_id_or_member_epoch
         if isinstance(group, ShareGroupState):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
         transactional = request.transaction is not None
         if transactional and epoch is None and not request.member_id and request.group_instance_id is None:
             return  # as in Kafka: before KIP-447 producers did not name their member
@@ -318,9 +317,9 @@ class Shard(GroupTable):
             )
         elif group is None:  # without an epoch, it is a consumer that assigns its own partitions
             if epoch is not None and request.group_id in self.offsets:
-                raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"{request.group_id} has no members")
+                raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"{request.group_id} has no members")
             if epoch is not None:
-                raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
+                raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
         elif isinstance(group, StreamsGroupState):
             if group.members or epoch is not None:
                 places = ((each.topic, each.partition) for each in request.partitions)
@@ -330,25 +329,25 @@ class Shard(GroupTable):
             if group.members[request.member_id].classic:
                 self.mixed.touch(group, request.member_id, now_s)
 
-    def fetch(self, request: OffsetFetchRequest, waiter: Waiter) -> Outcome:
-        """Decide on an OffsetFetch request. Raises GroupRefused."""
+    def fetch(self, request: OffsetFetchRequest, waiter: ResponseHandle) -> GroupResult:
+        """Decide on an OffsetFetch request. Raises ApiError."""
         group = self.groups.get(request.group_id)
         if request.member_epoch is not None and isinstance(group, ConsumerGroupState):
             consumer_group.check_epoch(group, request.member_id, request.member_epoch)
         if request.member_epoch is not None and isinstance(group, StreamsGroupState):
             check_fetch(group, request.member_id, request.member_epoch)
         found = offsets.fetch(self.offsets, request, self.find_topic)
-        return Outcome(replies=[(waiter, OffsetFetchResponse(ErrorCode.NONE, found))])
+        return GroupResult(replies=[(waiter, OffsetFetchResponse(ErrorCode.NONE, found))])
 
-    def delete_offsets(self, request: OffsetDeleteRequest, waiter: Waiter) -> Outcome:
-        """Decide on an OffsetDelete request. Raises GroupRefused."""
+    def delete_offsets(self, request: OffsetDeleteRequest, waiter: ResponseHandle) -> GroupResult:
+        """Decide on an OffsetDelete request. Raises ApiError."""
         group = self.groups.get(request.group_id)
         if isinstance(group, ShareGroupState):
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
         if group is None and request.group_id not in self.offsets:
-            raise GroupRefused(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
         if isinstance(group, ClassicGroup) and group.members and group.protocol_type != CONSUMERS:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.NON_EMPTY_GROUP, f"{request.group_id} has {len(group.members)} members; stop them first"
             )
         read = self.read_topics(group)
@@ -362,16 +361,16 @@ class Shard(GroupTable):
                 gone += [(asked.topic, asked.partition)] if (asked.topic, asked.partition) in held else []
             results.append(CommittedPartition(asked.topic, asked.partition, error))
         records = [] if request.validate_only else list(offsets.tombstones(request.group_id, gone))
-        return Outcome(records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE, tuple(results)))])
+        return GroupResult(records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE, tuple(results)))])
 
     # --- time --------------------------------------------------------------------------------------------------------
 
-    def expire(self, key: TimerKey, now_s: float, now_ms: int) -> Outcome:
+    def expire(self, key: GroupTimerKey, now_s: float, now_ms: int) -> GroupResult:
         """Handle a timeout."""
         kind, group_id, member_id = key
         group = self.groups.get(group_id)
         if key in self.timers:
-            return Outcome()  # a timeout at the same moment has set it again
+            return GroupResult()  # a timeout at the same moment has set it again
         if isinstance(group, ClassicGroup):
             outcome = self.classic.expire(group, key, now_s, now_ms)
             if not (group.members or group.pending or group.generation):
@@ -386,7 +385,7 @@ class Shard(GroupTable):
         if group is not None and kind == DOWNGRADE:
             return self._downgrade(group, now_s, now_ms)
         if group is None or kind in (PENDING, JOIN) or (member := group.members.get(member_id)) is None:
-            return Outcome()
+            return GroupResult()
         if not member.classic and (kind == SYNC or (kind == REVOKE and member.current.state != UNREVOKED)):
-            return Outcome()
-        return self._watched(Outcome(consumer_group.remove(group, [member_id])), group_id, now_s)
+            return GroupResult()
+        return self._watched(GroupResult(consumer_group.remove(group, [member_id])), group_id, now_s)

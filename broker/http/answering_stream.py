@@ -12,7 +12,7 @@ import structlog
 from ottla.log.model import BrokerId
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.wire.frames import CloseCode, Payload
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.stream import StreamEnded, WebSocketStream
 
 log = structlog.get_logger(__name__)
 
@@ -23,7 +23,7 @@ class NotAllowed(Exception):
     """The other broker may not send this message."""
 
 
-class AnsweringStream(ABC, Generic[AskT]):
+class RpcServerStream(ABC, Generic[AskT]):
     """Answers until the other broker disconnects, sends a message that is not allowed, or reads no answers."""
 
     purpose: str
@@ -31,7 +31,7 @@ class AnsweringStream(ABC, Generic[AskT]):
     questions_max: int
     """Most questions that are being answered at a time."""
 
-    def __init__(self, stream: Stream, broker_id: BrokerId) -> None:
+    def __init__(self, stream: WebSocketStream, broker_id: BrokerId) -> None:
         self._stream = stream
         self._broker_id = broker_id
         self._tasks: set[asyncio.Task[None]] = set()

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 import msgspec
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
 from ottla.protocol.errors import OttlaError
 from ottla.protocol.group_fields import AUDIT_TOPIC
 
-from ..replication.replica import Refused
-from ..security.audit import Audit, Line
+from ..security.audit import Audit, AuditLine
 
 if TYPE_CHECKING:
     from ottla.client.producer import Producer
@@ -64,7 +64,7 @@ class AuditWriter:
                 return
             await asyncio.sleep(RETRY_S)
 
-    def _document(self, line: Line) -> dict[str, object]:
+    def _document(self, line: AuditLine) -> dict[str, object]:
         time = datetime.fromtimestamp(line.time_ms / 1000, UTC).isoformat(timespec="milliseconds")
         found = {"time": time.replace("+00:00", "Z"), "by_node": self._node_id, "user": line.principal}
         found |= {name: value for name, value in line._asdict().items() if name not in ("time_ms", "principal")}
@@ -78,7 +78,7 @@ class AuditWriter:
             producer = await self._producer()
             values = map(msgspec.json.encode, documents)
             await asyncio.gather(*(producer.send(AUDIT_TOPIC, value) for value in values))
-        except (OttlaError, Refused) as error:
+        except (OttlaError, ApiError) as error:
             log.warning("audit.not_stored", problem=str(error))
             return False
         return True

@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeVar
 from aiohttp import web
 
 T = TypeVar("T")
-RunBlocking = Callable[[Callable[[], T]], Awaitable[T]]
+RunInThread = Callable[[Callable[[], T]], Awaitable[T]]
 
 ADD_SLASH = (
     b"if (!location.pathname.endsWith('/')) "
@@ -50,7 +50,7 @@ class _File(NamedTuple):
 class ConsolePages:
     """The files, which are read and compressed when somebody opens the console for the first time."""
 
-    def __init__(self, run_blocking: RunBlocking[dict[str, _File]]) -> None:
+    def __init__(self, run_blocking: RunInThread[dict[str, _File]]) -> None:
         self._run_blocking = run_blocking
         self._files: dict[str, _File] = {}
         self._version = ""

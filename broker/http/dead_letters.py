@@ -9,12 +9,12 @@ import structlog
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.client.producer import Producer
-from ottla.log.batch.records import Record
+from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
 from ottla.protocol.jobs import DEAD_LETTER_HEADER, TAKING_HEADER
 
-from ..queue.job import Job
-from ..queue.served import Served
+from ..queue.job import InFlightRecord
+from ..queue.served import SharePartition
 from .records import LAST_FLUSH_S
 
 log = structlog.get_logger(__name__)
@@ -22,7 +22,7 @@ log = structlog.get_logger(__name__)
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 10.0
 
 
-class DeadLetters:
+class DeadLetterWriter:
     """``client`` returns this node's own client."""
 
     def __init__(self, client: Callable[[], Awaitable[Client]]) -> None:
@@ -30,7 +30,7 @@ class DeadLetters:
         self._producer: Producer | None = None
         self._known: set[str] = set()  # topics that exist
 
-    async def bury(self, served: Served, offset: Offset) -> None:
+    async def bury(self, served: SharePartition, offset: Offset) -> None:
         """Write the dead letter of a job. This is tried until it is stored, or another broker has to do it."""
         pause_s = RETRY_S_MIN
         while served.leads and served.jobs is not None and (job := served.jobs.dying.get(offset)) is not None:
@@ -48,7 +48,7 @@ class DeadLetters:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_S_MAX)
 
-    async def _write(self, served: Served, offset: Offset, job: Job, topic: str) -> None:
+    async def _write(self, served: SharePartition, offset: Offset, job: InFlightRecord, topic: str) -> None:
         client = await self._client()
         if self._producer is None:
             self._producer = client.producer(linger_ms=0, delivery_timeout_s=30)

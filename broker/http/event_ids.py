@@ -7,7 +7,7 @@ Several:        ``~.`` and base64url of
 
     | crc32c of the topic's id: u32 | partitions: varint | (offset + 1, or 0 without one: varint | state: varint)* |
 
-Below STATES_LEVEL, ids have no states, because a reader may reconnect to a node of an earlier version. That of several
+Below EVENT_ID_STATES_LEVEL, ids have no states, because a reader may reconnect to a node of an earlier version. That of several
 partitions is then ``~`` and base64url of the same without the number of partitions and the states.
 
 The state is 0 if nothing is known, 1 if the offset is awaited, and otherwise the leader epoch + 2.
@@ -24,7 +24,7 @@ from ottla.log.batch.checksum import crc32c
 PARTITIONS_MAX = 500
 """Events of topics with more partitions have no ids: a reader could not send them back in a header."""
 OFFSET_MAX = 1 << 62
-STATES_LEVEL = 3
+
 MARK, MARK_WITHOUT_STATES = "~.", "~"
 EPOCH_MAX = (1 << 31) - 1
 CHECK_BYTES = 4
@@ -33,7 +33,7 @@ _ONE = re.compile(r"([0-9]{1,9}):(-1|[0-9]{1,19})(?::([0-9a-f]{8})(?:\.([0-9]{1,
 _MANY = re.compile(r"(~\.?)([A-Za-z0-9_-]{1,8000})")
 
 
-class Position(NamedTuple):
+class EventPosition(NamedTuple):
     """The offset of a reader's next record. ``epoch`` is the leader epoch of the record before it, if that is known.
 
     ``waits`` marks an offset that the request has named, and that the log may not have reached yet.
@@ -48,13 +48,13 @@ class BadEventId(ValueError):
     """The id was not created by Ottla, or belongs to another stream."""
 
 
-def id_of_partition(topic_id: str, partition: int, position: Position, *, states: bool = True) -> str:
+def id_of_partition(topic_id: str, partition: int, position: EventPosition, *, states: bool = True) -> str:
     """Return the id of an event in a stream of one partition."""
     state = _state(position) if states else 0
     return f"{partition}:{position.offset - 1}:{_check(topic_id).hex()}{f'.{state}' if state else ''}"
 
 
-def id_of_positions(topic_id: str, positions: Mapping[int, Position], *, states: bool = True) -> str:
+def id_of_positions(topic_id: str, positions: Mapping[int, EventPosition], *, states: bool = True) -> str:
     """Return the id of an event in a stream of several partitions.
 
     ``positions`` contains those that have a position.
@@ -72,7 +72,7 @@ def id_of_positions(topic_id: str, positions: Mapping[int, Position], *, states:
     return (MARK if states else MARK_WITHOUT_STATES) + base64.urlsafe_b64encode(packed).decode().rstrip("=")
 
 
-def positions_of(text: str, topic_id: str, partition: int | None, count: int) -> dict[int, Position]:
+def positions_of(text: str, topic_id: str, partition: int | None, count: int) -> dict[int, EventPosition]:
     """Return the position in each partition of a reader that has seen this id. Raises BadEventId.
 
     ``partition`` is the stream's only partition, or None. ``count`` is the topic's number of partitions.
@@ -107,14 +107,14 @@ def positions_of(text: str, topic_id: str, partition: int | None, count: int) ->
     return {number: _position(shifted - 1, state) for number, (shifted, state) in enumerate(pairs) if shifted}
 
 
-def _state(position: Position) -> int:
+def _state(position: EventPosition) -> int:
     return int(position.waits) if position.epoch is None else position.epoch + 2
 
 
-def _position(offset: int, state: int) -> Position:
+def _position(offset: int, state: int) -> EventPosition:
     if state - 2 > EPOCH_MAX:
         raise BadEventId("the last event id is damaged: a leader epoch is too large")
-    return Position(offset, state - 2) if state >= 2 else Position(offset, waits=state == 1)
+    return EventPosition(offset, state - 2) if state >= 2 else EventPosition(offset, waits=state == 1)
 
 
 def _unpack(packed: bytes) -> list[int]:

@@ -18,11 +18,11 @@ from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
 from .event_format import HEADERS, RETRY_MS, event
-from .event_ids import PARTITIONS_MAX, Position, id_of_partition, id_of_positions
+from .event_ids import PARTITIONS_MAX, EventPosition, id_of_partition, id_of_positions
 from .logins.entrance import current_caller, when_revoked
 from .measuring import count_errors
 from .quotas import sending
-from .record_source import Source
+from .record_source import OpenConsumer
 
 log = structlog.get_logger(__name__)
 
@@ -51,7 +51,7 @@ class EventStream:
     def __init__(
         self,
         request: web.Request,
-        source: Source,
+        source: OpenConsumer,
         topic_id: str,
         *,
         one: bool,
@@ -124,12 +124,12 @@ class EventStream:
             raise error
         elif offset < (begin := (await consumer.beginning_offsets())[number]):
             consumer.continue_at(number, begin)
-            self._positions[number] = Position(begin)
+            self._positions[number] = EventPosition(begin)
             await self._write(self._id_line() + event("gap", {"partition": number, "from": offset, "to": begin}))
             return
         else:
             end = min(offset, (await consumer.end_offsets())[number])
-        self._positions[number] = Position(end)
+        self._positions[number] = EventPosition(end)
         stale = f"the position {offset} in {consumer.topic}-{number} is stale: the log was truncated."
         raise LogTruncated(f"{stale} The id of this event continues at offset {end}.", end)
 
@@ -161,7 +161,7 @@ class EventStream:
         block = bytearray()
         for record in records:
             epoch = self._consumer.leader_epoch(record.partition, record.offset)
-            self._positions[record.partition] = Position(record.offset + 1, epoch)
+            self._positions[record.partition] = EventPosition(record.offset + 1, epoch)
             block += self._id_line()
             block += b"data: " + msgspec.json.encode(self._show(record)) + b"\n\n"
             if len(block) >= BLOCK_BYTES:

@@ -7,7 +7,7 @@ READ_BYTES = 16 << 10
 """An event loop would read 256 KB at once, and a request that waits for memory would keep them."""
 
 
-class FirstBytes(asyncio.BufferedProtocol):
+class ProtocolDetector(asyncio.BufferedProtocol):
     """Reads a connection for ``protocol``. All connections may share ``buffer``.
 
     ``on_kafka`` is called with the client's address if the first bytes are the length of a Kafka request, which begins

@@ -11,13 +11,13 @@ from collections.abc import Sequence
 
 import structlog
 
+from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, decode_request, frame_parts
-from ottla.protocol.records import ReplicaFetchRequest
 from ottla.protocol.short_fetches import ONE_ANSWER_HEAD_BYTES, SHORT, decode_question
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.wire.frames import CloseCode, Payload
-from ottla.wire.passing_on import Part
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.passing_on import MessagePart
+from ottla.wire.stream import StreamEnded, WebSocketStream
 
 from ..observability.metrics import Metrics
 from ..replication.replica_session import RESPONSE_BYTES_MAX, ReplicaSession
@@ -28,7 +28,7 @@ log = structlog.get_logger(__name__)
 class FollowerStream:
     """Answers the fetches of one follower's stream until it ends."""
 
-    def __init__(self, stream: Stream, session: ReplicaSession, metrics: Metrics) -> None:
+    def __init__(self, stream: WebSocketStream, session: ReplicaSession, metrics: Metrics) -> None:
         self._stream = stream
         self._session = session
         self._metrics = metrics
@@ -130,8 +130,8 @@ class FollowerStream:
         except StreamEnded:
             self._stop()
 
-    def _collect(self) -> Sequence[Part]:
-        answer: Sequence[Part] | None = self._session.collect_short(self._bytes_max) if self._is_short else None
+    def _collect(self) -> Sequence[MessagePart]:
+        answer: Sequence[MessagePart] | None = self._session.collect_short(self._bytes_max) if self._is_short else None
         if answer is None:
             answer = frame_parts(self._answered, *self._session.collect(self._bytes_max))
         self._metrics.bytes_to_replicas += sum(map(len, answer[1:]))

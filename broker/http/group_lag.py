@@ -7,29 +7,29 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from ottla.log.model import BrokerId, Offset
-from ottla.protocol.records import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery, OffsetResult
+from ottla.log.model import BrokerId, Offset, TopicPartitionKey
+from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery, OffsetResult
 from ottla.raft.metadata.image import MetadataImage
 
-from ..group.progress import GroupProgress, Place
+from ..group.progress import GroupProgress
 
 BATCH = 1_000
 """Partitions in one request."""
 
-Ask = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]]
+SendListOffsets = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]]
 """Sends a request to a broker and returns one result per query, or nothing if the broker does not answer."""
 
 
-class GroupFigures(NamedTuple):
+class GroupLagSample(NamedTuple):
     """The number of a group's members, its committed offsets, and the lag of each partition as far as it is known.
 
     ``uncommitted`` has the partitions that are assigned to a member and have no commit.
     """
 
     members: int
-    committed: Mapping[Place, Offset]
-    lag_of: Mapping[Place, int]
-    uncommitted: frozenset[Place] = frozenset()
+    committed: Mapping[TopicPartitionKey, Offset]
+    lag_of: Mapping[TopicPartitionKey, int]
+    uncommitted: frozenset[TopicPartitionKey] = frozenset()
 
     @property
     def lags(self) -> dict[str, int]:
@@ -42,7 +42,9 @@ class GroupFigures(NamedTuple):
         return sums
 
 
-async def figures_of(groups: Sequence[GroupProgress], image: MetadataImage, ask: Ask) -> dict[str, GroupFigures]:
+async def figures_of(
+    groups: Sequence[GroupProgress], image: MetadataImage, ask: SendListOffsets
+) -> dict[str, GroupLagSample]:
     """Return the figures of these groups by name.
 
     The lag is the number of records between the committed offset and the high watermark that were not deleted. Without
@@ -58,12 +60,12 @@ async def figures_of(groups: Sequence[GroupProgress], image: MetadataImage, ask:
     behind = {place for each in positions for place, offset in each.items() if offset < ends.get(place, Offset(0))}
     starts = await _look_up(behind, EARLIEST, image, ask)
     return {
-        group.group_id: GroupFigures(group.members, group.committed, _lags(each, ends, starts), places)
+        group.group_id: GroupLagSample(group.members, group.committed, _lags(each, ends, starts), places)
         for group, each, places in zip(groups, positions, uncommitted, strict=True)
     }
 
 
-def _uncommitted(group: GroupProgress, image: MetadataImage) -> frozenset[Place]:
+def _uncommitted(group: GroupProgress, image: MetadataImage) -> frozenset[TopicPartitionKey]:
     """Return the assigned partitions that exist and have no commit."""
     assigned = [(image.topics.get(name), number) for name, number in group.assigned]
     assigned += [(image.topic_by_id(topic_id), number) for topic_id, number in group.assigned_by_id]
@@ -72,9 +74,11 @@ def _uncommitted(group: GroupProgress, image: MetadataImage) -> frozenset[Place]
 
 
 def _lags(
-    committed: Mapping[Place, Offset], ends: Mapping[Place, Offset], starts: Mapping[Place, Offset]
-) -> dict[Place, int]:
-    lags: dict[Place, int] = {}
+    committed: Mapping[TopicPartitionKey, Offset],
+    ends: Mapping[TopicPartitionKey, Offset],
+    starts: Mapping[TopicPartitionKey, Offset],
+) -> dict[TopicPartitionKey, int]:
+    lags: dict[TopicPartitionKey, int] = {}
     for place, offset in committed.items():
         end = ends.get(place)
         start = starts.get(place) if end is not None and offset < end else offset
@@ -83,11 +87,13 @@ def _lags(
     return lags
 
 
-async def _look_up(places: Iterable[Place], position: str, image: MetadataImage, ask: Ask) -> dict[Place, Offset]:
+async def _look_up(
+    places: Iterable[TopicPartitionKey], position: str, image: MetadataImage, ask: SendListOffsets
+) -> dict[TopicPartitionKey, Offset]:
     """Return the offsets at ``position``, as far as they are known."""
-    found: dict[Place, Offset] = {}
+    found: dict[TopicPartitionKey, Offset] = {}
 
-    async def ask_leader(leader: BrokerId, led: list[Place]) -> None:
+    async def ask_leader(leader: BrokerId, led: list[TopicPartitionKey]) -> None:
         for first in range(0, len(led), BATCH):
             batch = led[first : first + BATCH]
             queries = tuple(OffsetQuery(image.topics[topic].topic_id, number, position) for topic, number in batch)
@@ -104,8 +110,8 @@ async def _look_up(places: Iterable[Place], position: str, image: MetadataImage,
     return found
 
 
-def _by_leader(places: Iterable[Place], image: MetadataImage) -> dict[BrokerId, list[Place]]:
-    led: dict[BrokerId, list[Place]] = {}
+def _by_leader(places: Iterable[TopicPartitionKey], image: MetadataImage) -> dict[BrokerId, list[TopicPartitionKey]]:
+    led: dict[BrokerId, list[TopicPartitionKey]] = {}
     for name, number in places:
         topic = image.topics.get(name)
         leader = topic.partitions[number].leader if topic is not None and number < len(topic.partitions) else None

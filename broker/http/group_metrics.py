@@ -12,7 +12,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ottla.log.environment.clock import Clock
 
-from .group_lag import GroupFigures
+from .group_lag import GroupLagSample
 
 GROUPS_MAX = 1_000
 OFFSETS_MAX = 20_000
@@ -36,14 +36,14 @@ class GroupMetrics:
 
     def __init__(
         self,
-        measure: Callable[[], Awaitable[Mapping[str, GroupFigures] | None]],
+        measure: Callable[[], Awaitable[Mapping[str, GroupLagSample] | None]],
         coordinates: Callable[[str], bool],
         clock: Clock,
     ) -> None:
         self._measure = measure
         self._coordinates = coordinates
         self._clock = clock
-        self._figures: Mapping[str, GroupFigures] = {}
+        self._figures: Mapping[str, GroupLagSample] = {}
         self._until_s = 0.0
         self._lag = 0
         self._due_s = clock.monotonic()
@@ -78,7 +78,7 @@ class GroupMetrics:
         """Return the lag of all groups that this node coordinates, or None if nobody has asked for it lately."""
         return self._lag if self._clock.monotonic() < self._until_s else None
 
-    def offsets(self) -> dict[str, GroupFigures]:
+    def offsets(self) -> dict[str, GroupLagSample]:
         """Return the last figures of the groups that this node still coordinates."""
         if self._clock.monotonic() >= self._until_s:
             return {}

@@ -14,7 +14,7 @@ from ottla.protocol.error_codes import ErrorCode
 from .problem import problem
 
 
-class GroupsDoor:
+class GroupHandlers:
     """Answers `GET /v1/groups`. The documents equal those of ``ottla group -o json``.
 
     ``client`` returns this node's own client, which is opened at its first use.

@@ -18,7 +18,7 @@ from ottla.raft.peers.proved import when_proved
 
 from ..concurrency.budgets import Budgets, ClientPortLimits
 from ..concurrency.file_budget import LAST_FILES, OPERATOR_FILES, FileBudget
-from .first_bytes import READ_BYTES, FirstBytes
+from .first_bytes import READ_BYTES, ProtocolDetector
 from .problem import problem
 
 RESERVED_FOR_NODES = 64
@@ -41,7 +41,7 @@ def _refusal(reason: str) -> bytes:
     ).encode()
 
 
-class Guard:
+class ConnectionLimiter:
     """Wraps the protocol factory of aiohttp's server to limit connections.
 
     A connection that has not sent a whole request head within ``handshake_s`` seconds is closed. A client above
@@ -79,7 +79,7 @@ class Guard:
         protocol = self._server()
         loop = asyncio.get_running_loop()
         self._silent[protocol] = loop.call_later(self._handshake_s, self._expire, protocol)
-        return FirstBytes(protocol, self._buffer, self._on_kafka)
+        return ProtocolDetector(protocol, self._buffer, self._on_kafka)
 
     def _expire(self, protocol: asyncio.BaseProtocol) -> None:
         self._silent.pop(protocol, None)
@@ -149,10 +149,10 @@ class Guard:
         return None
 
 
-class GuardedPortLimits(ClientPortLimits):
+class HttpPortLimits(ClientPortLimits):
     """Applies the budgets to an HTTP port, which must accept other nodes even if clients have all their files."""
 
-    def __init__(self, budgets: Budgets, guard: Callable[[], Guard | None]) -> None:
+    def __init__(self, budgets: Budgets, guard: Callable[[], ConnectionLimiter | None]) -> None:
         super().__init__(budgets)
         self._files = budgets.files
         self._guard = guard
@@ -218,7 +218,7 @@ def _over_quota(wait_s: float) -> web.Response:
     return response
 
 
-def note_speech(guard: Callable[[], Guard | None]) -> Middleware:
+def note_speech(guard: Callable[[], ConnectionLimiter | None]) -> Middleware:
     """Return the middleware that reports each request to the guard, and refuses requests above the limits."""
 
     @web.middleware

@@ -9,11 +9,11 @@ from collections.abc import Callable, Mapping
 import structlog
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.controller.controller import Controller
-from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, Purpose, accept
-from ottla.wire.stream import Stream
+from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, StreamPurpose, accept
+from ottla.wire.stream import WebSocketStream
 from ottla.wire.upgrade import accept_stream
 
 from ..observability.metrics import Metrics
@@ -21,7 +21,7 @@ from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import ReplicaSession
 from .control_stream import ControlStream
 from .follower_stream import FollowerStream
-from .transaction_stream import AnswerTransactions, TransactionStream
+from .transaction_stream import CoordinatorStream, HandleCoordinatorRequest
 
 log = structlog.get_logger(__name__)
 
@@ -36,7 +36,7 @@ class InternalStreams:
         *,
         local: PeerIdentity,
         secret: bytes | None,
-        chance: Chance,
+        chance: RandomSource,
         directories: Callable[[], Mapping[int, str]],
         admits_others: bool,
         controller: Controller,
@@ -44,7 +44,7 @@ class InternalStreams:
         metrics: Metrics,
         handshake_s: float,
         cluster_level: Callable[[], int],
-        answer_transactions: AnswerTransactions,
+        answer_transactions: HandleCoordinatorRequest,
     ) -> None:
         self._local = local
         self._secret = secret
@@ -57,12 +57,12 @@ class InternalStreams:
         self._handshake_s = handshake_s
         self._cluster_level = cluster_level
         self._answer_transactions = answer_transactions
-        self._open: dict[Stream, None] = {}  # in the order of their arrival, which a set would not keep
+        self._open: dict[WebSocketStream, None] = {}  # in the order of their arrival, which a set would not keep
         self._sessions: dict[BrokerId, ReplicaSession] = {}  # the newest of each follower
 
     async def _accept(
-        self, request: web.Request, purpose: Purpose, message_bytes_max: int = CONTROL_FRAME_MAX
-    ) -> tuple[web.StreamResponse, Stream, PeerIdentity | None]:
+        self, request: web.Request, purpose: StreamPurpose, message_bytes_max: int = CONTROL_FRAME_MAX
+    ) -> tuple[web.StreamResponse, WebSocketStream, PeerIdentity | None]:
         response, stream = await accept_stream(request, message_bytes_max=message_bytes_max)
         self._metrics.connections.labels(kind=purpose).inc()
         try:
@@ -119,7 +119,7 @@ class InternalStreams:
             await stream.close()
         return response
 
-    async def _serve_replica(self, stream: Stream, follower: BrokerId, epoch: BrokerEpoch) -> None:
+    async def _serve_replica(self, stream: WebSocketStream, follower: BrokerId, epoch: BrokerEpoch) -> None:
         session = ReplicaSession(follower, epoch, self._manager.find, self._manager.clock, self._manager.giving)
         before, self._sessions[follower] = self._sessions.get(follower), session
         if before is not None:
@@ -137,14 +137,16 @@ class InternalStreams:
         response, stream, peer = await self._accept(request, "transaction")
         if peer is not None:
             try:
-                await TransactionStream(stream, self._answer_transactions, BrokerId(peer.node_id)).run()
+                await CoordinatorStream(stream, self._answer_transactions, BrokerId(peer.node_id)).run()
             finally:
                 self._open.pop(stream, None)
         return response
 
     # --- requests of clients -----------------------------------------------------------------------------------------
 
-    async def client(self, request: web.Request, message_bytes_max: int) -> tuple[web.StreamResponse, Stream | None]:
+    async def client(
+        self, request: web.Request, message_bytes_max: int
+    ) -> tuple[web.StreamResponse, WebSocketStream | None]:
         """Accept a stream on which another node sends requests of the SDK. The caller must close it."""
         response, stream, peer = await self._accept(request, "client", message_bytes_max)
         self._open.pop(stream, None)

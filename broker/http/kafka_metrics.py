@@ -12,13 +12,15 @@ from pathlib import Path
 
 from ottla.log.environment.turns import in_slices
 from ottla.log.model import BrokerId, TopicIdPartition
-from ottla.protocol.records import ErrorResponse, KafkaMetricsRequest, KafkaMetricsResponse
+from ottla.protocol.features import NODE_REQUESTS_LEVEL
+from ottla.protocol.nodes import KafkaMetricsRequest, KafkaMetricsResponse
+from ottla.protocol.records import ErrorResponse
 from ottla.raft.metadata.levels import level_to_use
 
 from ..observability.kafka_names import (
-    LogFigures,
-    Page,
-    Quorum,
+    LogOffsetGauges,
+    MetricsPage,
+    QuorumGauges,
     RequestLines,
     Steps,
     add_cluster,
@@ -31,12 +33,11 @@ from ..observability.kafka_names import (
 from ..observability.request_metrics import RequestMetrics
 from ..replication.replica_manager import ReplicaManager
 from .group_metrics import GroupMetrics
-from .sdk_doors import SdkDoors
+from .sdk_doors import SdkHandlers
 
 ASK_TIMEOUT_S = 5.0
-LEVEL = 2
-"""The cluster's level from which on nodes ask each other for their figures."""
-NOT_ASKED = f"it was not asked, since nodes tell each other their figures from level {LEVEL} on: ottla upgrade finalize"
+
+NOT_ASKED = f"it was not asked, since nodes tell each other their figures from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
 
 
 class KafkaMetrics:
@@ -46,8 +47,8 @@ class KafkaMetrics:
         self,
         manager: ReplicaManager,
         groups: GroupMetrics,
-        quorum: Callable[[], tuple[Quorum, int]],
-        sdk: SdkDoors,
+        quorum: Callable[[], tuple[QuorumGauges, int]],
+        sdk: SdkHandlers,
         requests: RequestMetrics,
     ) -> None:
         self._manager = manager
@@ -74,9 +75,9 @@ class KafkaMetrics:
         """Return this node's figures for another node."""
         return KafkaMetricsResponse((await self._built(self._sums if sums else self._own)).families)
 
-    async def _built(self, add: Callable[[Page], Steps]) -> Page:
+    async def _built(self, add: Callable[[MetricsPage], Steps]) -> MetricsPage:
         await self._groups.renew()
-        page = Page()
+        page = MetricsPage()
         await _do(add(page))
         return page
 
@@ -84,7 +85,7 @@ class KafkaMetrics:
         """Return the answer of each other node, or the reason why there is none."""
         image = self._manager.image
         others = [broker for broker, known in image.brokers.items() if known.active and broker != self._manager.local]
-        if level_to_use(image) < LEVEL:
+        if level_to_use(image) < NODE_REQUESTS_LEVEL:
             return dict.fromkeys(others, NOT_ASKED)  # their release may not know the request
         return dict(zip(others, await asyncio.gather(*(self._ask(broker, request) for broker in others)), strict=True))
 
@@ -94,7 +95,7 @@ class KafkaMetrics:
             return answer
         return answer.message if isinstance(answer, ErrorResponse) else "it has answered something else"
 
-    def _sums(self, page: Page) -> Steps:
+    def _sums(self, page: MetricsPage) -> Steps:
         """Add the figures that the console needs. With thousands of partitions, all others take too long."""
         node, logs = str(self._manager.local), defaultdict[str, list[int]](lambda: [0, 0, 0])
         for replica in list(self._manager.replicas.values()):
@@ -110,15 +111,15 @@ class KafkaMetrics:
                 yield
                 page.add("kafka_consumergroup_lag_sum", lag, consumergroup=group, topic=topic)
 
-    def _own(self, page: Page) -> Steps:
+    def _own(self, page: MetricsPage) -> Steps:
         manager, image = self._manager, self._manager.image
         quorum, unclean_elections = self._quorum()
 
-        def log_of(topic: str, number: int) -> LogFigures | None:
+        def log_of(topic: str, number: int) -> LogOffsetGauges | None:
             replica = manager.replicas.get(TopicIdPartition(image.topics[topic].topic_id, number))
             if replica is None or replica.leader is None:
                 return None
-            return LogFigures(replica.log.log_start_offset, replica.high_watermark)
+            return LogOffsetGauges(replica.log.log_start_offset, replica.high_watermark)
 
         def sizes() -> Iterator[tuple[str, int, int]]:
             for replica in list(manager.replicas.values()):
@@ -134,7 +135,7 @@ class KafkaMetrics:
             add_disk(page, manager.local, Path("/proc/self/io").read_text())
 
 
-async def _encoded(page: Page) -> AsyncIterator[bytes]:
+async def _encoded(page: MetricsPage) -> AsyncIterator[bytes]:
     async for pieces in in_slices(page.pieces()):
         yield "".join(pieces).encode()
 
@@ -144,7 +145,7 @@ async def _do(steps: Steps) -> None:
         pass
 
 
-def _merge(page: Page, answers: Mapping[int, KafkaMetricsResponse | str]) -> Steps:
+def _merge(page: MetricsPage, answers: Mapping[int, KafkaMetricsResponse | str]) -> Steps:
     for answer in answers.values():
         for family, lines in ({} if isinstance(answer, str) else answer.families).items():
             known = page.families.get(family, {}).keys()

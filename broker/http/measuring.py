@@ -9,7 +9,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from ..observability.request_contents import status_error
-from ..observability.request_metrics import RequestMetrics, Timing, current_timing
+from ..observability.request_metrics import RequestMetrics, RequestTiming, current_timing
 from ..security.access import ANONYMOUS
 from .problem import CLIENT_LEFT, CONTENT_TYPE
 
@@ -43,7 +43,7 @@ def measuring(metrics: RequestMetrics) -> Middleware:
         resource = request.match_info.route.resource
         api = "none" if resource is None else f"{request.method}:{resource.canonical}"  # some parsers split at spaces
         client = _Client(request.remote or "", ANONYMOUS, request.headers.get("User-Agent", "")[:100])
-        timing = Timing(metrics.of("http", api), client, metrics.now_s(), dict(request.match_info))
+        timing = RequestTiming(metrics.of("http", api), client, metrics.now_s(), dict(request.match_info))
         try:
             response = await timing.run(handler(request))
         except web.HTTPException as raised:
@@ -55,7 +55,7 @@ def measuring(metrics: RequestMetrics) -> Middleware:
     return middleware
 
 
-def _measure(timing: Timing, response: web.StreamResponse) -> None:
+def _measure(timing: RequestTiming, response: web.StreamResponse) -> None:
     if response.status >= 400 and response.status != CLIENT_LEFT and not timing.errors:
         body = response.body if isinstance(response, web.Response) else None
         if response.content_type == CONTENT_TYPE and isinstance(body, bytes):

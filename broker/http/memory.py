@@ -18,7 +18,7 @@ from ottla.protocol.errors import OttlaError
 from ottla.wire.traffic import sent_bytes
 
 from ..concurrency.memory_budget import SIZE_CLASSES, MemoryBudget, Reservation
-from ..concurrency.watchdog import Watchdog
+from ..concurrency.watchdog import LazyTimeout
 from ..observability.request_metrics import waiting_as
 
 T = TypeVar("T")
@@ -132,7 +132,7 @@ async def _send(
     """Send a body in chunks, which the transport would otherwise copy. Disconnects a client that does not read."""
     if (transport := request.transport) is None:
         return response
-    watchdog = Watchdog(timeout_s, transport.abort, lambda: sent_bytes(transport))
+    watchdog = LazyTimeout(timeout_s, transport.abort, lambda: sent_bytes(transport))
     watchdog.guard()
     try:
         writer = await response.prepare(request)

@@ -13,9 +13,9 @@ from ottla.client.administration.queue_documents import queue_document
 from ottla.client.client import Client
 from ottla.client.produce.delivery import with_delivery
 from ottla.client.producer import Producer
-from ottla.client.queue.leasing import Leasing, Word
+from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.client.queue.lock import Lock
-from ottla.client.queue.taken import TakenJob
+from ottla.client.queue.taken import AcquiredJob
 from ottla.log.environment.clock import Clock
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
 from ottla.protocol.json_fields import plain_words
@@ -31,7 +31,7 @@ from .write_records import position, refuse_other_types
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
-Seconds = Annotated[float, msgspec.Meta(ge=0, le=2_000_000)]
+DelaySeconds = Annotated[float, msgspec.Meta(ge=0, le=2_000_000)]
 HINT = "See docs/http.md."
 
 
@@ -48,15 +48,15 @@ class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0.0
 
 
-class Retried(msgspec.Struct, forbid_unknown_fields=True):
+class RetriedJob(msgspec.Struct, forbid_unknown_fields=True):
     """A job that is tried again later."""
 
     lease: str
-    delay_s: Seconds | None = None
+    delay_s: DelaySeconds | None = None
     reason: str = ""
 
 
-class Rejected(msgspec.Struct, forbid_unknown_fields=True):
+class RejectedJob(msgspec.Struct, forbid_unknown_fields=True):
     """A job that is given up."""
 
     lease: str
@@ -70,12 +70,12 @@ class SettleBody(msgspec.Struct, forbid_unknown_fields=True):
     """A worker's words about its jobs."""
 
     ack: Leases = []
-    retry: Annotated[list[Retried | str], msgspec.Meta(max_length=LEASES_MAX)] = []
-    reject: Annotated[list[Rejected | str], msgspec.Meta(max_length=LEASES_MAX)] = []
+    retry: Annotated[list[RetriedJob | str], msgspec.Meta(max_length=LEASES_MAX)] = []
+    reject: Annotated[list[RejectedJob | str], msgspec.Meta(max_length=LEASES_MAX)] = []
     renew: Leases = []
 
 
-class QueuesDoor:
+class QueueHandlers:
     """Answers the requests about queues. ``client`` returns this node's own client, and ``producer`` its producer."""
 
     def __init__(
@@ -84,11 +84,11 @@ class QueuesDoor:
         self._client = client
         self._producer = producer
         self._clock = clock
-        self._leasing: Leasing | None = None
+        self._leasing: LeaseManager | None = None
 
-    async def _leases(self) -> Leasing:
+    async def _leases(self) -> LeaseManager:
         if self._leasing is None:
-            self._leasing = Leasing((await self._client()).cluster)
+            self._leasing = LeaseManager((await self._client()).cluster)
         return self._leasing
 
     async def put(self, request: web.Request) -> web.Response:
@@ -127,7 +127,7 @@ class QueuesDoor:
         leases = await self._leases()
         found = await leases.take(topic, group, body.limit, body.wait_s)
         if found and (request.transport is None or request.transport.is_closing()):
-            await leases.settle(topic, group, [Word(job.lock, GIVE_BACK) for job in found])
+            await leases.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in found])
         now_s = self._clock.monotonic()
         return _json({"jobs": [_show(job, now_s) for job in found]})
 
@@ -170,20 +170,20 @@ def _read(text: bytes | str, kind: Any, place: str = "") -> Any:
         raise ValueError(f"{place}{plain_words(error)}") from error
 
 
-def _words(body: SettleBody) -> list[Word]:
+def _words(body: SettleBody) -> list[LeaseAcknowledgement]:
     """Return everything that the body says. Raises ValueError for something that is no lease."""
-    words = [Word(Lock.parse(lease), ACK) for lease in body.ack]
+    words = [LeaseAcknowledgement(Lock.parse(lease), ACK) for lease in body.ack]
     for retried in body.retry:
-        given = Retried(retried) if isinstance(retried, str) else retried
+        given = RetriedJob(retried) if isinstance(retried, str) else retried
         delay_ms = None if given.delay_s is None else int(given.delay_s * 1000)
-        words.append(Word(Lock.parse(given.lease), RETRY, delay_ms, given.reason))
+        words.append(LeaseAcknowledgement(Lock.parse(given.lease), RETRY, delay_ms, given.reason))
     for rejected in body.reject:
-        refused = Rejected(rejected) if isinstance(rejected, str) else rejected
-        words.append(Word(Lock.parse(refused.lease), REJECT, None, refused.reason))
-    return words + [Word(Lock.parse(lease), RENEW) for lease in body.renew]
+        refused = RejectedJob(rejected) if isinstance(rejected, str) else rejected
+        words.append(LeaseAcknowledgement(Lock.parse(refused.lease), REJECT, None, refused.reason))
+    return words + [LeaseAcknowledgement(Lock.parse(lease), RENEW) for lease in body.renew]
 
 
-def _show(job: TakenJob, now_s: float) -> dict[str, Any]:
+def _show(job: AcquiredJob, now_s: float) -> dict[str, Any]:
     lock_s = round(max(0.0, job.until_s - now_s), 3)
     about = {"lease": str(job.lock), "attempt": job.attempt, "last_attempt": job.is_last, "lock_s": lock_s}
     return {**about, **show_record(job.record)}

@@ -7,9 +7,9 @@ from aiohttp import web
 
 from ottla.client.administration.times import parse_time
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.share_starts import EARLIEST, LATEST
+from ottla.protocol.offsets import EARLIEST, LATEST
 
-from .record_json import Kind
+from .record_json import DataType
 
 GROUP_MAX = 255
 READ_LIMIT_MAX = 10_000
@@ -21,13 +21,13 @@ PARAMETERS = ("cut", "from", "group", "isolation", "limit", "partition", "skip_u
 ISOLATIONS = ("read_committed", "read_uncommitted")
 
 
-class Moment(NamedTuple):
+class StartTimestamp(NamedTuple):
     """A start position given as a timestamp, in milliseconds since 1970."""
 
     timestamp_ms: int
 
 
-class Last(NamedTuple):
+class LastRecords(NamedTuple):
     """A start position given as the number of records before the end, in all partitions together."""
 
     records: int
@@ -36,11 +36,11 @@ class Last(NamedTuple):
 class ReadOptions(NamedTuple):
     """The records that a request asks for. None for ``kind`` shows JSON as JSON, and other text as text."""
 
-    start: str | int | Moment | Last = "earliest"
+    start: str | int | StartTimestamp | LastRecords = "earliest"
     group: str | None = None
     limit: int | None = None
     partition: int | None = None
-    kind: Kind | None = None
+    kind: DataType | None = None
     isolation: str = ISOLATIONS[0]
     cut: int | None = None  # the bytes of each key, value and header that are shown
     skip_unreadable: bool = False
@@ -78,10 +78,10 @@ def _isolation(text: str) -> str:
     return text
 
 
-def _kind(text: str | None) -> Kind | None:
-    if text is not None and text.upper() not in get_args(Kind):
+def _kind(text: str | None) -> DataType | None:
+    if text is not None and text.upper() not in get_args(DataType):
         raise ValueError(f"type is {text[:50]!r}, not JSON, STRING or BINARY")
-    return None if text is None else cast("Kind", text.upper())
+    return None if text is None else cast("DataType", text.upper())
 
 
 def _group(query: Mapping[str, str]) -> str | None:
@@ -91,14 +91,14 @@ def _group(query: Mapping[str, str]) -> str | None:
     return group
 
 
-def _start(text: str, now_ms: int) -> str | int | Moment | Last:
+def _start(text: str, now_ms: int) -> str | int | StartTimestamp | LastRecords:
     end = with_plain_end(text)
     if end in (EARLIEST, LATEST):
         return end
     if text.startswith("@"):
-        return Moment(parse_time(text, now_ms))
+        return StartTimestamp(parse_time(text, now_ms))
     if text.startswith("-"):
-        return Last(whole(text[1:], "the number of last records in from", READ_LIMIT_MAX, smallest=1))
+        return LastRecords(whole(text[1:], "the number of last records in from", READ_LIMIT_MAX, smallest=1))
     if not (text.isascii() and text.isdigit()):
         raise ValueError(f"from is {text[:50]!r}, not start, end, an offset, -N or a time such as @-1h")
     return whole(text, "from", OFFSET_MAX)

@@ -11,14 +11,14 @@ from ottla.client.errors import RequestFailed
 from ottla.client.records import to_timestamp_ms
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.json_fields import decode_base64, partition_number, plain_words
-from ottla.protocol.json_text import Document, compact, documents, on_one_line
+from ottla.protocol.json_text import JsonDocument, compact, documents, on_one_line
 from ottla.protocol.text_files import read_text
 
-from .short_records import Beginning
+from .short_records import TruncatedBytes
 
 RECORDS_MAX = 10_000
 """Records in one request. Each waits for its acknowledgement in the node's memory."""
-Kind = Literal["JSON", "STRING", "BINARY"]
+DataType = Literal["JSON", "STRING", "BINARY"]
 
 
 class Data(msgspec.Struct, forbid_unknown_fields=True):
@@ -72,7 +72,7 @@ def read_records(body: bytes) -> list[Outgoing]:
     return [_read_record(document, f"line {document.line}: " if len(found) > 1 else "") for document in found]
 
 
-def _read_record(document: Document, place: str) -> Outgoing:
+def _read_record(document: JsonDocument, place: str) -> Outgoing:
     try:
         return outgoing(msgspec.json.decode(document.text, type=RecordBody), place)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -126,7 +126,7 @@ def value_bytes(data: Data | None) -> bytes | None:
 
 def _kind(data: Data) -> str:
     kind = data.type.strip().upper()
-    if kind not in get_args(Kind):
+    if kind not in get_args(DataType):
         raise ValueError(f"type is {data.type[:50]!r}, not JSON, STRING or BINARY")
     return kind
 
@@ -137,7 +137,7 @@ def key_bytes(data: Data | None) -> bytes | None:
     return key if key is None or data is None or _kind(data) != "JSON" else compact(key)
 
 
-def show_record(record: ConsumerRecord, kind: Kind | None = None) -> dict[str, Any]:
+def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[str, Any]:
     """Return a record for a JSON response.
 
     JSON in keys, values and headers stays JSON, with the same digits, other text becomes a string, and the rest base64.
@@ -155,17 +155,17 @@ def show_record(record: ConsumerRecord, kind: Kind | None = None) -> dict[str, A
     }
 
 
-def _show(data: bytes | None, kind: Kind | None) -> dict[str, Any] | None:
+def _show(data: bytes | None, kind: DataType | None) -> dict[str, Any] | None:
     if data is None:
         return None
-    if isinstance(data, Beginning):
+    if isinstance(data, TruncatedBytes):
         return _show_text(data, kind) | {"size": data.size}
     if kind in (None, "JSON") and _is_json(data) and data.strip() != b"null":  # null as data means a tombstone
         return {"type": "JSON", "data": msgspec.Raw(msgspec.json.format(data, indent=-1))}
     return _show_text(data, kind)
 
 
-def _show_text(data: bytes, kind: Kind | None) -> dict[str, Any]:
+def _show_text(data: bytes, kind: DataType | None) -> dict[str, Any]:
     try:
         if kind != "BINARY":
             return {"type": "STRING", "data": data.decode()}

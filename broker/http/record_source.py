@@ -7,21 +7,21 @@ from typing import Any, NamedTuple
 from ottla.client.client import Client
 from ottla.client.consumer import Consumer
 from ottla.client.schemas.readable import Readable
-from ottla.protocol.records import EARLIEST, LATEST
+from ottla.protocol.offsets import EARLIEST, LATEST
 
-from .event_ids import Position
+from .event_ids import EventPosition
 from .memory import DecodedBatches
-from .read_options import Last, Moment, ReadOptions
+from .read_options import LastRecords, ReadOptions, StartTimestamp
 
 Gap = dict[str, int]
 """The offsets of a partition that were deleted before they were read, as the event ``gap`` shows them."""
 
 
-class Source(NamedTuple):
+class OpenConsumer(NamedTuple):
     """An open consumer, where it begins in the partitions for which that is known, and the gaps before that."""
 
     consumer: Consumer
-    positions: dict[int, Position]
+    positions: dict[int, EventPosition]
     gaps: list[Gap]
 
 
@@ -31,9 +31,9 @@ async def open_consumer(
     topic: str,
     options: ReadOptions,
     memory: DecodedBatches,
-    resumed: Mapping[int, Position] | None = None,
+    resumed: Mapping[int, EventPosition] | None = None,
     **reading: Any,
-) -> AsyncIterator[Source]:
+) -> AsyncIterator[OpenConsumer]:
     """Open a consumer at the position in ``options``, or after the records that a reconnecting reader has seen.
 
     ``resumed`` has that reader's positions by partition.
@@ -41,15 +41,15 @@ async def open_consumer(
     start = EARLIEST if resumed else options.start
     group = None if resumed else options.group
     committed = {} if group is None else await _committed(client, group, topic)
-    first = EARLIEST if isinstance(start, Moment | Last | int) else start
+    first = EARLIEST if isinstance(start, StartTimestamp | LastRecords | int) else start
     partitions = None if options.partition is None else [options.partition]
     codecs = {} if options.kind == "BINARY" else {"key": Readable(), "value": Readable()}
     reading = {"isolation": options.isolation, "skip_unreadable": options.skip_unreadable, **codecs, **reading}
     async with client.consumer(topic, start=first, partitions=partitions, **reading) as consumer:
         consumer.limit_memory(memory)
-        if isinstance(start, Moment):
+        if isinstance(start, StartTimestamp):
             await consumer.seek_to_time(start.timestamp_ms)
-        elif isinstance(start, Last):
+        elif isinstance(start, LastRecords):
             await consumer.seek_to_last(start.records)
         elif first == LATEST:  # determined now, so that a reader that reconnects misses no record
             for number, end in (await consumer.end_offsets()).items():
@@ -57,20 +57,20 @@ async def open_consumer(
         positions = {}
         if start != EARLIEST and not isinstance(start, int):
             found = ((number, consumer.position(number)) for number in consumer.partitions)
-            positions = {number: Position(offset) for number, offset in found if offset is not None}
+            positions = {number: EventPosition(offset) for number, offset in found if offset is not None}
         named = dict.fromkeys(consumer.partitions, start) if isinstance(start, int) else {}
         named |= {number: committed[number] for number in consumer.partitions if number in committed}
-        wanted = resumed or {number: Position(offset, waits=True) for number, offset in named.items()}
+        wanted = resumed or {number: EventPosition(offset, waits=True) for number, offset in named.items()}
         gaps = []
         begins = await consumer.beginning_offsets() if wanted else {}
         for number, position in wanted.items():
             positions[number] = position
             if position.offset < begins[number]:
                 gaps.append({"partition": number, "from": position.offset, "to": begins[number]})
-                positions[number] = Position(begins[number])
+                positions[number] = EventPosition(begins[number])
         for number, position in positions.items():
             consumer.continue_at(number, position.offset, position.epoch, waits=position.waits)
-        yield Source(consumer, positions, gaps)
+        yield OpenConsumer(consumer, positions, gaps)
 
 
 async def _committed(client: Client, group: str, topic: str) -> dict[int, int]:

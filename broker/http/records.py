@@ -15,14 +15,15 @@ from ottla.client.last_records import in_time_order
 from ottla.client.producer import Producer
 from ottla.client.records import ConsumerRecord
 from ottla.log.environment.clock import Clock
-from ottla.protocol.records import EARLIEST
+from ottla.protocol.features import EVENT_ID_STATES_LEVEL
+from ottla.protocol.offsets import EARLIEST
 
 from .event_format import LAST_EVENT_ID, SSE
-from .event_ids import STATES_LEVEL, BadEventId, Position, positions_of
+from .event_ids import BadEventId, EventPosition, positions_of
 from .events import READ_AHEAD, EventStream
 from .memory import DecodedBatches, request_memory
 from .problem import problem
-from .read_options import ISOLATIONS, Last, ReadOptions, read_options
+from .read_options import ISOLATIONS, LastRecords, ReadOptions, read_options
 from .record_json import show_record
 from .record_source import open_consumer
 from .record_value import send_value
@@ -41,7 +42,7 @@ LAST_FLUSH_S = 1.0
 """Time limit of a stopping node for records that no request waits for, such as lines of the audit log."""
 
 
-class RecordsDoor:
+class RecordHandlers:
     """Answers the requests that write and read records. ``connect`` opens the SDK's client at its first use.
 
     ``level`` returns the cluster's level.
@@ -125,13 +126,13 @@ class RecordsDoor:
             async with open_consumer(client, topic, options, batches, resumed, **READ_AHEAD) as source:
                 if one is None and not resumed and options.start == EARLIEST:  # so that a reconnect notices all gaps
                     for number, begin in (await source.consumer.beginning_offsets()).items():
-                        source.positions.setdefault(number, Position(begin))
+                        source.positions.setdefault(number, EventPosition(begin))
                 stream = EventStream(
                     request,
                     source,
                     known.topic_id,
                     one=one is not None,
-                    states=self._level() >= STATES_LEVEL,
+                    states=self._level() >= EVENT_ID_STATES_LEVEL,
                     show=lambda record: show_record(shorten(record, options.cut), options.kind),
                 )
                 await stream.run(options.limit)
@@ -148,7 +149,7 @@ async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Re
     """Return a response with the records that a request asks for."""
     records: list[ConsumerRecord] = []
     size, memory = 0, request_memory()
-    limit = options.limit or (options.start.records if isinstance(options.start, Last) else READ_LIMIT_DEFAULT)
+    limit = options.limit or (options.start.records if isinstance(options.start, LastRecords) else READ_LIMIT_DEFAULT)
     with DecodedBatches() as batches:
         async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as source:
             async for record in source.consumer.read_to_end():
@@ -160,7 +161,7 @@ async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Re
                     memory.grow(max(LARGE_READ_BYTES, size))
                 if len(records) >= limit or size >= READ_BYTES_MAX:
                     break
-    shown = in_time_order(records) if isinstance(options.start, Last) else records
+    shown = in_time_order(records) if isinstance(options.start, LastRecords) else records
     body = msgspec.json.encode([show_record(record, options.kind) for record in shown])
     memory.grow(len(body))
     return web.Response(body=body, content_type="application/json")

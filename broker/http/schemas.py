@@ -19,7 +19,7 @@ TIMEOUT_S = 10.0
 CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 
 
-class SchemasDoor:
+class SchemaHandlers:
     """``client`` returns a client that sends requests in the caller's name.
 
     ``known`` returns the answer that this node already knows. It is used only if no permissions are checked.

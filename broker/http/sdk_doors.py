@@ -21,7 +21,7 @@ from ottla.protocol.errors import OttlaError
 from ottla.protocol.records import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.levels import level_to_use
-from ottla.wire.stream import Stream
+from ottla.wire.stream import WebSocketStream
 
 from ..security.accounts import NO_ROLES
 from ..security.caller import Caller, own_transactions
@@ -29,22 +29,22 @@ from ..security.caller import Caller, own_transactions
 if TYPE_CHECKING:
     from ottla.client.producer import Producer
 
-    from ..queue.served import Served
-    from .dead_letters import DeadLetters
-    from .groups import GroupsDoor
-    from .queues import QueuesDoor
-    from .records import RecordsDoor
-    from .rest.door import RestDoor, Surroundings
-    from .schemas import SchemasDoor
-    from .transactions import TransactionsDoor
+    from ..queue.served import SharePartition
+    from .dead_letters import DeadLetterWriter
+    from .groups import GroupHandlers
+    from .queues import QueueHandlers
+    from .records import RecordHandlers
+    from .rest.door import NodeContext, RestContext
+    from .schemas import SchemaHandlers
+    from .transactions import TransactionHandlers
 
 USERS_MAX = 200
 """Limit for the users whose handlers are open at the same time."""
 
-Dial = Callable[[Address], Awaitable[Stream | None]]
+Dial = Callable[[Address], Awaitable[WebSocketStream | None]]
 
 
-class Own(NamedTuple):
+class LocalNode(NamedTuple):
     """This node, and where its client connects first."""
 
     node_id: BrokerId
@@ -52,7 +52,7 @@ class Own(NamedTuple):
     address: str
 
 
-class Who(NamedTuple):
+class Principal(NamedTuple):
     """For whom requests are sent: an ACL principal, its IP address and its roles. All are empty for the node itself."""
 
     principal: str = ""
@@ -60,20 +60,20 @@ class Who(NamedTuple):
     roles: frozenset[str] = NO_ROLES
 
 
-NODE = Who()
+NODE = Principal()
 
 
 @dataclass(slots=True, eq=False)
-class Handlers:
+class UserHandlers:
     """The handlers of one user, or of the node itself. ``uses`` is the number of requests that use them now."""
 
-    records: "RecordsDoor"
-    groups: "GroupsDoor"
-    transactions: "TransactionsDoor"
-    queues: "QueuesDoor"
-    rest: "RestDoor"
-    schemas: "SchemasDoor"
-    dead_letters: "DeadLetters"
+    records: "RecordHandlers"
+    groups: "GroupHandlers"
+    transactions: "TransactionHandlers"
+    queues: "QueueHandlers"
+    rest: "RestContext"
+    schemas: "SchemaHandlers"
+    dead_letters: "DeadLetterWriter"
     uses: int = 0
 
     async def close(self) -> None:
@@ -82,7 +82,7 @@ class Handlers:
         await self.records.close()
 
 
-class SdkDoors:
+class SdkHandlers:
     """The HTTP handlers for records, groups and transactions.
 
     ``transaction_s_max`` is the longest timeout that a transaction may have. ``dial`` returns how a client connects
@@ -91,11 +91,11 @@ class SdkDoors:
 
     def __init__(
         self,
-        own: Own,
+        own: LocalNode,
         clock: Clock,
         run_blocking: Callable[[Callable[[], None]], Awaitable[None]],
         transaction_s_max: float,
-        dial: Callable[[Who], Dial],
+        dial: Callable[[Principal], Dial],
         users_max: int = USERS_MAX,
     ) -> None:
         self._users_max = users_max
@@ -105,16 +105,16 @@ class SdkDoors:
         self._run_blocking = run_blocking
         self._dial = dial
         self._loading = asyncio.Lock()
-        self._open: OrderedDict[Who, Handlers] = OrderedDict()  # those that were used last are at the end
+        self._open: OrderedDict[Principal, UserHandlers] = OrderedDict()  # those that were used last are at the end
         self._addresses_are_old = False
         self._preparing: asyncio.Task[None] | None = None
-        self.surroundings: Callable[[], Surroundings]  # of the REST API; set once all parts exist
+        self.surroundings: Callable[[], NodeContext]  # of the REST API; set once all parts exist
         self.known_schema: Callable[[SchemasRequest], SchemasResponse | None]  # the same
 
     @asynccontextmanager
-    async def acting_for(self, caller: Caller) -> AsyncIterator[Handlers]:
+    async def acting_for(self, caller: Caller) -> AsyncIterator[UserHandlers]:
         """Return the handlers for a request of this caller. Raises OttlaError if too many users send requests now."""
-        who = NODE if caller.mode == "open" else Who(caller.principal, caller.relevant_host, caller.roles)
+        who = NODE if caller.mode == "open" else Principal(caller.principal, caller.relevant_host, caller.roles)
         handlers = await self._opened(who)
         handlers.uses += 1
         try:
@@ -131,8 +131,8 @@ class SdkDoors:
         with suppress(OttlaError):  # whoever asks for the figures gets the error
             await (await self._opened(NODE)).rest.around.figures.now()
 
-    async def bury(self, served: "Served", offset: Offset) -> None:
-        """See DeadLetters.bury."""
+    async def bury(self, served: "SharePartition", offset: Offset) -> None:
+        """See DeadLetterWriter.bury."""
         await (await self._opened(NODE)).dead_letters.bury(served, offset)
 
     async def producer(self) -> "Producer":
@@ -166,7 +166,7 @@ class SdkDoors:
         while self._open:
             await self._open.popitem()[1].close()
 
-    async def _opened(self, who: Who) -> Handlers:
+    async def _opened(self, who: Principal) -> UserHandlers:
         async with self._loading:
             if not self._open:
                 await self._run_blocking(_load)
@@ -187,18 +187,18 @@ class SdkDoors:
                 return
         raise OttlaError("too many users send requests to this node.", code="OTTLA-TOO-MANY-USERS", retriable=True)
 
-    def _make(self, who: Who) -> Handlers:
+    def _make(self, who: Principal) -> UserHandlers:
         from ottla.client.client import Client
         from ottla.client.cluster.metadata import Cluster
         from ottla.client.cluster.servers import parse_servers
 
-        from .dead_letters import DeadLetters
-        from .groups import GroupsDoor
-        from .queues import QueuesDoor
-        from .records import RecordsDoor
-        from .rest.door import RestDoor
-        from .schemas import SchemasDoor
-        from .transactions import TransactionsDoor
+        from .dead_letters import DeadLetterWriter
+        from .groups import GroupHandlers
+        from .queues import QueueHandlers
+        from .records import RecordHandlers
+        from .rest.door import RestContext
+        from .schemas import SchemaHandlers
+        from .transactions import TransactionHandlers
         from .write_transaction import TransactionWriter
 
         own, dial = self._own, self._dial(who)
@@ -207,20 +207,20 @@ class SdkDoors:
             return Client(Cluster(parse_servers([own.address]), dial=dial))
 
         around = self.surroundings()
-        records = RecordsDoor(connect, own.cluster_id, self._clock, lambda: level_to_use(around.image()))
+        records = RecordHandlers(connect, own.cluster_id, self._clock, lambda: level_to_use(around.image()))
         name = f"{'http-' if who == NODE else own_transactions(who.principal)}n{own.node_id}"
         writer = TransactionWriter(records.client, name, self._transaction_s_max)
-        transactions = TransactionsDoor(records.client, writer, self._clock)
-        queues = QueuesDoor(records.client, records.producer, self._clock)
-        rest = RestDoor(records.client, connect, around)
-        return Handlers(
+        transactions = TransactionHandlers(records.client, writer, self._clock)
+        queues = QueueHandlers(records.client, records.producer, self._clock)
+        rest = RestContext(records.client, connect, around)
+        return UserHandlers(
             records,
-            GroupsDoor(records.client),
+            GroupHandlers(records.client),
             transactions,
             queues,
             rest,
-            SchemasDoor(records.client, own.cluster_id, self.known_schema),
-            DeadLetters(records.client),
+            SchemaHandlers(records.client, own.cluster_id, self.known_schema),
+            DeadLetterWriter(records.client),
         )
 
 

@@ -3,13 +3,13 @@
 from ottla.client.consumer import ConsumerRecord
 
 
-class Beginning(bytes):
+class TruncatedBytes(bytes):
     """The beginning of longer data, which has ``size`` bytes."""
 
     size: int
 
     @classmethod
-    def of(cls, data: bytes, length: int) -> "Beginning":
+    def of(cls, data: bytes, length: int) -> "TruncatedBytes":
         """Cut ``data``, but no character of UTF-8."""
         end = next((at for at in range(length, max(length - 4, 0), -1) if data[at] & 0xC0 != 0x80), length)
         found = cls(data[:end])
@@ -23,7 +23,7 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
         return record
 
     def short(data: bytes | None) -> bytes | None:
-        return data if data is None or len(data) <= cut else Beginning.of(data, cut)
+        return data if data is None or len(data) <= cut else TruncatedBytes.of(data, cut)
 
     return record._replace(
         key=short(record.key),

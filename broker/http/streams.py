@@ -17,26 +17,28 @@ import structlog
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
-from ottla.protocol.records import ACKS_NONE, ErrorResponse, FetchRequest, ProduceRequest, ProduceResponse
+from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
+from ottla.protocol.records import ErrorResponse
 from ottla.wire.frames import CloseCode, Payload
-from ottla.wire.passing_on import Part, copied_bytes
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.passing_on import MessagePart, copied_bytes
+from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.traffic import sent_bytes
 
 from ..api.client_quota import ClientQuota
-from ..api.dispatch import Answer, Api
-from ..api.produce_wait import BegunProduce
+from ..api.dispatch import Api, ApiResponse
+from ..api.produce_wait import DelayedProduce
 from ..api.record_sampling import BatchSource
-from ..api.security.checks import Checks
+from ..api.security.checks import RequestAuthorizer
 from ..concurrency.memory_budget import ArrivingMessage, MemoryBudget
-from ..concurrency.watchdog import Watchdog
-from ..config import Settings
+from ..concurrency.watchdog import LazyTimeout
 from ..observability.request_contents import errors_in
-from ..observability.request_metrics import Timing
+from ..observability.request_metrics import RequestTiming
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..security.audit import acting
 from ..security.http_logins import BY_HTTP
+from ..settings import Settings
 from .stream_budget import StreamBudget
 
 log = structlog.get_logger(__name__)
@@ -55,7 +57,7 @@ UNREAD_S_MAX = 2.0
 way, and it gives up a stream on which no ping is answered."""
 
 
-class DiskRoom(Protocol):
+class DiskBackpressure(Protocol):
     """Reports whether the disk keeps up with the appended data."""
 
     @property
@@ -66,7 +68,7 @@ class DiskRoom(Protocol):
         """Wait until more data may be appended."""
 
 
-async def _refusal(why: str) -> Answer:
+async def _refusal(why: str) -> ApiResponse:
     """Return the error for an invalid frame that has a correlation id."""
     return ErrorResponse(ErrorCode.INVALID_REQUEST, why), []
 
@@ -80,7 +82,7 @@ def _tell_completed(
     tell(complete(response))
 
 
-class DataStream:
+class SdkConnection:
     """Serves the stream of one SDK client.
 
     The stream of a node never waits for the memory budget. It serves HTTP requests, which hold a part of a budget.
@@ -88,12 +90,12 @@ class DataStream:
 
     def __init__(
         self,
-        stream: Stream,
+        stream: WebSocketStream,
         api: Api,
         settings: Settings,
         total: MemoryBudget,
-        disk: DiskRoom,
-        checks: Checks | None = None,
+        disk: DiskBackpressure,
+        checks: RequestAuthorizer | None = None,
     ) -> None:
         self.requests = 0  # so far
         self._stream = stream
@@ -117,15 +119,15 @@ class DataStream:
         self._disk = disk
         self._send_s = settings.stream_send_timeout_ms / 1000
         self._sending = 0
-        self._watchdog = Watchdog(self._send_s, self._stuck, lambda: sent_bytes(stream.transport))
+        self._watchdog = LazyTimeout(self._send_s, self._stuck, lambda: sent_bytes(stream.transport))
         self._answering: set[asyncio.Task[Any]] = set()
         # by their number on this stream; with the correlation id, and the size for this stream and in the total
-        self._producing: dict[int, tuple[BegunProduce, int, int, int]] = {}
+        self._producing: dict[int, tuple[DelayedProduce, int, int, int]] = {}
         self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
         self._waiting: asyncio.Task[None] | None = None  # until there is room; meanwhile the stream is not read
         self._refused: ErrorResponse | None = None  # the last answer
         # A request with acks=0 that waits for new partitions, since its client would not send it again.
-        self._postponed: tuple[list[TopicIdPartition], Timing, Callable[[], None]] | None = None
+        self._postponed: tuple[list[TopicIdPartition], RequestTiming, Callable[[], None]] | None = None
         self._awaited: set[TopicIdPartition] = set()  # each is waited for once, because it may have been deleted
         self._finished = False
         self._over = asyncio.Event()
@@ -179,7 +181,7 @@ class DataStream:
             if error.correlation_id is None:
                 self.end(str(error))
                 return
-            timing = Timing(self._metrics[None], self._caller, received_s)
+            timing = RequestTiming(self._metrics[None], self._caller, received_s)
             self._answer_later(error.correlation_id, _refusal(str(error)), timing, len(message))
         is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
         if is_full or self._pause_s or not self._disk.has_room or self._postponed:
@@ -213,7 +215,7 @@ class DataStream:
     # --- Produce: the hot path, which needs no task ----------------------------------------------------------------
 
     def _begin_produce(
-        self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int, timing: Timing
+        self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int, timing: RequestTiming
     ) -> None:
         targets, checks = request.partitions, self._checks
         if len(targets) == 1 and targets[0].size == len(body):
@@ -264,7 +266,7 @@ class DataStream:
         self,
         wait_s: float,
         number: int,
-        timing: Timing,
+        timing: RequestTiming,
         tell: Callable[[ProduceResponse], None],
         response: ProduceResponse,
     ) -> None:
@@ -283,7 +285,7 @@ class DataStream:
         timer = asyncio.get_running_loop().call_later(wait_s, now)
         self._late.add(timer)
 
-    def _appended(self, number: int, timing: Timing, response: ProduceResponse) -> None:
+    def _appended(self, number: int, timing: RequestTiming, response: ProduceResponse) -> None:
         self._give_back(*self._producing.pop(number)[2:])
         self._api.note_unacknowledged(self._source, response)
         timing.count_errors(errors_in(response))
@@ -297,7 +299,7 @@ class DataStream:
         self._awaited.update(keys)
         return keys
 
-    def _produced(self, number: int, timing: Timing, response: ProduceResponse) -> None:
+    def _produced(self, number: int, timing: RequestTiming, response: ProduceResponse) -> None:
         timing.ready_s = self._now_s()
         if errors := errors_in(response):
             timing.count_errors(errors)
@@ -322,14 +324,14 @@ class DataStream:
 
     def _begin(self, frame: RequestFrame, size: int, received_s: float) -> None:
         correlation_id, request, body = frame
-        timing = Timing(self._metrics[type(request)], self._caller, received_s, request)
+        timing = RequestTiming(self._metrics[type(request)], self._caller, received_s, request)
         try:
             if type(request) is ProduceRequest:
                 self._begin_produce(correlation_id, request, body, size, timing)
                 return
             if self._checks is not None and not isinstance(request, FetchRequest):
                 acting.set(self._checks.caller)  # for the task that answers
-            answer: Awaitable[Answer]
+            answer: Awaitable[ApiResponse]
             mode = "open" if self._checks is None else self._checks.caller.mode
             if self._checks is not None and mode == "trial":
                 self._checks.try_out(request)
@@ -351,7 +353,7 @@ class DataStream:
         self._answer_later(correlation_id, answer, timing, size, expected)
 
     def _answer_later(
-        self, correlation_id: int, answer: Awaitable[Answer], timing: Timing, size: int, expected: int = 0
+        self, correlation_id: int, answer: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0
     ) -> None:
         if len(self._answering) >= UNCOUNTED_TASKS:
             size += TASK_BYTES
@@ -360,7 +362,9 @@ class DataStream:
         task = asyncio.create_task(self._answer(correlation_id, answer, timing))
         self._keep(task, size + expected, size, answer)
 
-    def _keep(self, task: asyncio.Task[Any], bytes_: int, total: int, answer: Awaitable[Answer] | None = None) -> None:
+    def _keep(
+        self, task: asyncio.Task[Any], bytes_: int, total: int, answer: Awaitable[ApiResponse] | None = None
+    ) -> None:
         self._answering.add(task)
         task.add_done_callback(lambda done: self._answered(done, answer, bytes_, total))
 
@@ -368,7 +372,9 @@ class DataStream:
         self._own.give(bytes_)
         self._total.give(total)
 
-    def _answered(self, task: asyncio.Task[Any], answer: Awaitable[Answer] | None, bytes_: int, total: int) -> None:
+    def _answered(
+        self, task: asyncio.Task[Any], answer: Awaitable[ApiResponse] | None, bytes_: int, total: int
+    ) -> None:
         self._answering.discard(task)
         self._give_back(bytes_, total)
         if isinstance(answer, Coroutine):
@@ -376,7 +382,7 @@ class DataStream:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("request.failed", problem=repr(error), exc_info=error)
 
-    async def _answer(self, correlation_id: int, answer: Awaitable[Answer], timing: Timing) -> None:
+    async def _answer(self, correlation_id: int, answer: Awaitable[ApiResponse], timing: RequestTiming) -> None:
         try:
             response, parts = await timing.run(answer)
         except Exception as error:
@@ -389,7 +395,7 @@ class DataStream:
         finally:
             timing.finish(self._now_s())
 
-    async def _send(self, frame: Sequence[Part]) -> bool:
+    async def _send(self, frame: Sequence[MessagePart]) -> bool:
         """Send a response.
 
         Returns whether the client accepted it. A client that reads nothing for too long is disconnected.
@@ -400,7 +406,7 @@ class DataStream:
             return True
         return await self._drain(copied_bytes(frame))
 
-    def _is_sent(self, frame: Sequence[Part]) -> bool:
+    def _is_sent(self, frame: Sequence[MessagePart]) -> bool:
         try:
             self._stream.send(*frame)
         except StreamEnded:  # the client disconnected before the response

@@ -5,29 +5,29 @@ from typing import Any
 
 from ottla.log.model import BrokerId
 from ottla.wire.frames import Payload
-from ottla.wire.stream import Stream
+from ottla.wire.stream import WebSocketStream
 
 from ..control import transaction_messages as messages
-from .answering_stream import AnsweringStream
+from .answering_stream import RpcServerStream
 
-AnswerTransactions = Callable[[messages.Ask], Awaitable[messages.Answer]]
+HandleCoordinatorRequest = Callable[[messages.CoordinatorRequest], Awaitable[messages.CoordinatorResponse]]
 
 
-class TransactionStream(AnsweringStream[messages.Ask]):
+class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
     """Answers the questions of one broker."""
 
     purpose = "transaction"
     questions_max = 10_000
 
-    def __init__(self, stream: Stream, answer: AnswerTransactions, broker_id: BrokerId) -> None:
+    def __init__(self, stream: WebSocketStream, answer: HandleCoordinatorRequest, broker_id: BrokerId) -> None:
         super().__init__(stream, broker_id)
         self._answer = answer
 
-    def _decode(self, message: Payload) -> tuple[int, messages.Ask]:
+    def _decode(self, message: Payload) -> tuple[int, messages.CoordinatorRequest]:
         return messages.decode_ask(message)
 
-    def _begin(self, number: int, ask: messages.Ask) -> Coroutine[Any, Any, None]:
+    def _begin(self, number: int, ask: messages.CoordinatorRequest) -> Coroutine[Any, Any, None]:
         return self._reply(number, ask)
 
-    async def _reply(self, number: int, ask: messages.Ask) -> None:
+    async def _reply(self, number: int, ask: messages.CoordinatorRequest) -> None:
         await self._send(messages.encode(number, await self._answer(ask)))

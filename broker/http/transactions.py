@@ -22,7 +22,7 @@ from .write_records import refuse_other_types
 from .write_transaction import TransactionWriter
 
 
-class TransactionsDoor:
+class TransactionHandlers:
     """Answers the requests about transactions. ``client`` returns this node's own client.
 
     ``writer`` answers those that write one.

@@ -25,7 +25,8 @@ from aiohttp import web
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import DescribeNodeRequest, DescribeNodeResponse, Request, Response
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.records import Request, Response
 from ottla.protocol.security.refusals import refusal_text
 from ottla.raft.metadata.image import Broker, MetadataImage
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
@@ -48,7 +49,7 @@ WAITING_MAX = 32
 """Each certificate takes a process for half a second, one after the other."""
 _HOST = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*", re.ASCII)
 
-Ask = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
+SendToBroker = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
 
 
 class _Wanted(msgspec.Struct, forbid_unknown_fields=True):
@@ -120,7 +121,12 @@ class WorkerCertificates:
         self._seen: dict[BrokerId, tuple[str, ...]] = {}  # the names in the certificates of nodes
 
     async def issue(
-        self, request: web.Request, caller: Caller, certificates: Certificates | None, image: MetadataImage, ask: Ask
+        self,
+        request: web.Request,
+        caller: Caller,
+        certificates: Certificates | None,
+        image: MetadataImage,
+        ask: SendToBroker,
     ) -> web.Response:
         """Answer a request. ``ask`` sends a request to another node."""
         try:
@@ -153,7 +159,7 @@ class WorkerCertificates:
         answer = {"certificate": made, "ca": own.ca.decode(), "uri": uri, "names": names, "refused": refused}
         return web.json_response(answer, headers={"Cache-Control": "no-store"})
 
-    async def _node_names(self, own: Iterable[str], image: MetadataImage, ask: Ask) -> NodeNames:
+    async def _node_names(self, own: Iterable[str], image: MetadataImage, ask: SendToBroker) -> NodeNames:
         async def silent_addresses(broker: Broker) -> set[str]:
             answer = None if broker.fenced else await ask(broker.broker_id, DescribeNodeRequest(), LOOK_UP_S)
             if isinstance(answer, DescribeNodeResponse) and answer.tls is not None and answer.tls.names:

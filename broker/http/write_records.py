@@ -22,7 +22,7 @@ JSON = "application/json"
 JSON_TYPES = (JSON, "application/x-ndjson", "application/jsonl", "application/jsonlines", "application/json-lines")
 """Content types that a page of another origin cannot send without being allowed to."""
 
-Result = RecordMetadata | OttlaError
+SendResult = RecordMetadata | OttlaError
 
 
 class RecordWriter:
@@ -60,7 +60,7 @@ class RecordWriter:
         shown = await self._with_warning([self._result(result) for result in results], results)
         return web.Response(body=b"\n".join(map(msgspec.json.encode, shown)), content_type=JSON)
 
-    def _result(self, result: Result) -> dict[str, Any]:
+    def _result(self, result: SendResult) -> dict[str, Any]:
         if isinstance(result, OttlaError):
             return {"error_code": status_for(result), "message": str(result)}
         return {
@@ -84,7 +84,7 @@ class RecordWriter:
             return problem_for(errors[0], failed=len(errors), records=shown)
         return web.Response(body=msgspec.json.encode(shown), content_type=JSON)
 
-    async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[Result]) -> list[dict[str, Any]]:
+    async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[SendResult]) -> list[dict[str, Any]]:
         """Add a warning to the oldest record if its topic deletes records of that age."""
         stored = [
             (result.timestamp_ms, place) for place, result in enumerate(results) if not isinstance(result, OttlaError)
@@ -97,7 +97,7 @@ class RecordWriter:
                 shown[place]["warning"] = warning
         return shown
 
-    async def _send(self, topic: str, records: Sequence[Outgoing]) -> list[Result]:
+    async def _send(self, topic: str, records: Sequence[Outgoing]) -> list[SendResult]:
         producer = await self._get_producer()
         sending = (producer.send(topic, *record) for record in records)
         results = await asyncio.gather(*sending, return_exceptions=True)
@@ -110,7 +110,7 @@ class RecordWriter:
         return [result for result in results if isinstance(result, RecordMetadata | OttlaError)]
 
 
-def position(result: Result) -> dict[str, Any]:
+def position(result: SendResult) -> dict[str, Any]:
     """Return where a record is stored, or the error if it is not."""
     if isinstance(result, OttlaError):
         return document_for(result)

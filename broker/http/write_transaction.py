@@ -14,7 +14,7 @@ from ottla.client.producer import RecordMetadata
 from .logins.entrance import current_caller
 from .memory import parse_body
 from .problem import document_for, problem, status_for
-from .transaction_json import Placed, read_transaction
+from .transaction_json import TopicRecord, read_transaction
 from .write_records import JSON, position, refuse_other_types
 
 HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/http.md.'
@@ -53,7 +53,7 @@ class TransactionWriter:
             return stored
         return web.Response(body=msgspec.json.encode([position(each) for each in stored]), content_type=JSON)
 
-    async def _send(self, client: Client, records: Sequence[Placed]) -> list[RecordMetadata] | web.Response:
+    async def _send(self, client: Client, records: Sequence[TopicRecord]) -> list[RecordMetadata] | web.Response:
         """Return the positions of the records, or a problem that names the record that was refused."""
         name = self._free.pop() if self._free else next(self._names)
         refused = ""
@@ -90,7 +90,7 @@ def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[i
     return min(failed, key=lambda each: isinstance(each[1], TransactionAborted), default=None)
 
 
-async def _missing_partition(client: Client, records: Sequence[Placed]) -> str | None:
+async def _missing_partition(client: Client, records: Sequence[TopicRecord]) -> str | None:
     """Return what is wrong if a record names a partition that its topic lacks. Topics may be created later."""
     await client.cluster.refresh({each.topic for each in records})
     for place, topic, record in records:

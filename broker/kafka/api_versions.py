@@ -18,10 +18,10 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 from ottla.raft.metadata.levels import level_to_use
 
-from .caller import Caller, Parts
-from .codec.header import Header, response_header
+from .caller import KafkaClient, ResponseBuffers
+from .codec.header import RequestHeader, response_header
 from .codec.wire import INT16, INT32, INT64, NO_TAGS, Cursor, Malformed, count, string, uvarint, with_errors
-from .versions import OF_TELEMETRY, SERVED, SINCE_LEVEL_2, ApiKey, advertised, is_flexible
+from .versions import OF_TELEMETRY, SINCE_LEVEL_2, SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
 from .view import BrokerView
 
 log = structlog.get_logger(__name__)
@@ -50,7 +50,9 @@ FEATURES_FROM_ZERO_SINCE = 4
 _KEY = struct.Struct(">hhh")
 
 
-def answer_api_versions(view: BrokerView, caller: Caller, header: Header, frame: memoryview) -> Parts:
+def answer_api_versions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
+) -> ResponseBuffers:
     """Return the whole response."""
     if header.served and not caller.software:
         caller.software = _software(header, frame)
@@ -68,7 +70,7 @@ def wants_telemetry(image: MetadataImage, node: BrokerId) -> bool:
     return configs.get(str(node), {}).get(TELEMETRY, configs.get(ALL_BROKERS, {}).get(TELEMETRY)) == "on"
 
 
-def _software(header: Header, frame: memoryview) -> str:
+def _software(header: RequestHeader, frame: memoryview) -> str:
     """Return the client's software name and version. Invalid ones are ignored, so that no client fails for them."""
     if not is_flexible(ApiKey.API_VERSIONS, header.version):
         return ""
@@ -101,7 +103,7 @@ def encode_api_versions(
 def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
     """Encode the served requests with their versions. Each new connection asks for them."""
     tags = NO_TAGS if flexible else b""
-    served = [key for key in SERVED if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
+    served = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
     keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in served)
     return count(len(served), flexible) + b"".join(keys)
 

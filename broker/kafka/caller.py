@@ -4,21 +4,21 @@ from collections.abc import Coroutine, Sequence
 from itertools import count
 from typing import Any
 
-from ottla.log.environment.file_piece import FilePiece
+from ottla.log.environment.file_piece import FileRegion
 from ottla.raft.metadata.image import KAFKA
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ..api.record_sampling import BatchSource
-from ..security.access import ANONYMOUS, Access
-from ..security.accounts import NO_ROLES, Login
+from ..security.access import ANONYMOUS, AccessControl
+from ..security.accounts import NO_ROLES, Authentication
 from .sasl import SaslSession
 
-Parts = Sequence[bytes | memoryview | FilePiece]
+ResponseBuffers = Sequence[bytes | memoryview | FileRegion]
 """A response with its header, in pieces that are written one after the other. Large ones are never joined."""
 _numbers = count(1)
 
 
-class Caller(BatchSource):
+class KafkaClient(BatchSource):
     """A Kafka client.
 
     ``local_host`` is the address of this node that it connected to. ``listener`` is the name of the listener that it
@@ -52,14 +52,14 @@ class Caller(BatchSource):
         self.software = ""
         self.subject: object = None  # the request that a handler has decoded last, until its Timing takes it
         self.sasl: SaslSession | None = None
-        self.certified: Login | None = None  # the login by certificate, which counts without another one
+        self.certified: Authentication | None = None  # the login by certificate, which counts without another one
         self.is_member = False  # it has sent requests of a group's member on this connection
         self.pause_ms = 0  # for so long the connection must not be read, because of the client's quotas
-        self.access: Access | None = None  # None: everything is allowed
+        self.access: AccessControl | None = None  # None: everything is allowed
         self.granted: set[tuple[Operation, ResourceType, str]] | None = None  # to the request that is being answered
 
     @property
-    def login(self) -> Login | None:
+    def login(self) -> Authentication | None:
         """The client's login, or None."""
         return self.certified if self.sasl is None or self.sasl.login is None else self.sasl.login
 
@@ -127,18 +127,18 @@ class Caller(BatchSource):
 class Postponed(Exception):
     """A Produce request must wait before it is begun. ``answer`` waits for it, and returns the response if any."""
 
-    def __init__(self, answer: Coroutine[None, None, Parts | None]) -> None:
+    def __init__(self, answer: Coroutine[None, None, ResponseBuffers | None]) -> None:
         super().__init__()
         self.answer = answer
 
 
-class LastAnswer(Exception):
+class FinalResponse(Exception):
     """Send this response, then close the connection."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: ResponseBuffers) -> None:
         super().__init__()
         self.parts = parts
 
 
-class Hangup(Exception):
+class CloseConnection(Exception):
     """Close the connection without a response. For some errors, Kafka's protocol has no other signal."""

@@ -7,33 +7,33 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 
-from ..replication.replica import Refused
-from .caller import Caller
-from .codec.entities import Answer, Entity, Fields, field, id_of
-from .codec.header import Header
+from .caller import KafkaClient
+from .codec.entities import HandlerResponse, KafkaMessage, ResponseFields, field, id_of
+from .codec.header import RequestHeader
 from .codec.refusals import refused_element
 from .enforcement import complete, narrow, require
 from .hidden_parts import without_hidden_parts
-from .permissions import CHANGES, PERMISSIONS, Each, Need, Whole
+from .permissions import CHANGES, PERMISSIONS, KafkaPermission, PerElement, PerRequest
 from .versions import ApiKey
 from .view import BrokerView
 
-Handle = Callable[[Entity], Awaitable[Answer]]
+HandleRequest = Callable[[KafkaMessage], Awaitable[HandlerResponse]]
 """Answers the part of a request that is allowed."""
 _TRANSACTIONS = 1
 _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
 async def answer_checked(
-    handler: Callable[[BrokerView, Caller, Header, Entity], Awaitable[Answer]],
+    handler: Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]],
     view: BrokerView,
-    caller: Caller,
-    header: Header,
-    request: Entity,
-) -> Answer:
-    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises Refused.
+    caller: KafkaClient,
+    header: RequestHeader,
+    request: KafkaMessage,
+) -> HandlerResponse:
+    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises ApiError.
 
     A request that loses a permission while it waits begins again, and so gets the response that a new one would get.
     ShareFetch cannot be repeated within its session, so its handler does this itself.
@@ -56,12 +56,14 @@ class _Revoked(Exception):
     """A request that waits may not be authorized any more."""
 
 
-def _still_granted(caller: Caller, was_checked: bool) -> None:
+def _still_granted(caller: KafkaClient, was_checked: bool) -> None:
     if caller.is_checked and not (was_checked and all(caller.may(*each) for each in caller.granted or ())):
         raise _Revoked
 
 
-async def _answer_in_mode(view: BrokerView, caller: Caller, key: ApiKey, request: Entity, handle: Handle) -> Answer:
+async def _answer_in_mode(
+    view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
     if caller.is_checked:
         return await answer_permitted(view, caller, key, request, handle)
     if caller.is_tried:
@@ -69,8 +71,10 @@ async def _answer_in_mode(view: BrokerView, caller: Caller, key: ApiKey, request
     return await handle(request)
 
 
-async def answer_permitted(view: BrokerView, caller: Caller, key: ApiKey, request: Entity, handle: Handle) -> Answer:
-    """Have ``handle`` answer what the client may do, and refuse the rest. Raises Refused if that is everything."""
+async def answer_permitted(
+    view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    """Have ``handle`` answer what the client may do, and refuse the rest. Raises ApiError if that is everything."""
     if key in _ANSWERS:
         return await _ANSWERS[key](view, caller, request, handle)
     needs = PERMISSIONS[key]
@@ -86,33 +90,33 @@ class _Checked(Exception):
     """Ends a check before the request is answered."""
 
 
-async def try_out(view: BrokerView, caller: Caller, key: ApiKey, request: Entity) -> None:
+async def try_out(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
     """Note what mode ``on`` would refuse of the request, in mode ``trial``. Nothing is answered."""
 
-    async def stop(request: Entity) -> Answer:
+    async def stop(request: KafkaMessage) -> HandlerResponse:
         raise _Checked
 
-    with suppress(_Checked, Refused):
+    with suppress(_Checked, ApiError):
         await answer_permitted(view, caller, key, request, stop)
 
 
 # --- needs that depend on the request --------------------------------------------------------------------------------
 
 
-def _of_coordinator(view: BrokerView, caller: Caller, request: Entity) -> Sequence[Need]:
+def _of_coordinator(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
     kind: Any = "transactional-id" if field(request, "key_type", 0) == _TRANSACTIONS else "group"
     if field(request, "coordinator_keys") is None:
-        return (Whole("describe", kind, "key"),)
-    return (Each("describe", kind, "coordinator_keys", "coordinators"),)
+        return (PerRequest("describe", kind, "key"),)
+    return (PerElement("describe", kind, "coordinator_keys", "coordinators"),)
 
 
-def _of_producer_id(view: BrokerView, caller: Caller, request: Entity) -> Sequence[Need]:
+def _of_producer_id(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
     if request.transactional_id is not None:
-        return (Whole("write", "transactional-id", "transactional_id"),)
-    return () if caller.may_with_any("write", "topic") else (Whole("idempotent-write", "cluster"),)
+        return (PerRequest("write", "transactional-id", "transactional_id"),)
+    return () if caller.may_with_any("write", "topic") else (PerRequest("idempotent-write", "cluster"),)
 
 
-def _of_streams_member(view: BrokerView, caller: Caller, request: Entity) -> Sequence[Need]:
+def _of_streams_member(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
     """Check the topics of a Kafka Streams application. Those that do not exist are created."""
     for part in () if request.topology is None else request.topology.subtopologies:
         internal = [topic.name for topic in (*part.repartition_source_topics, *part.state_changelog_topics)]
@@ -124,7 +128,7 @@ def _of_streams_member(view: BrokerView, caller: Caller, request: Entity) -> Seq
     return ()
 
 
-_MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, Caller, Entity], Sequence[Need]]] = {
+_MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage], Sequence[KafkaPermission]]] = {
     ApiKey.FIND_COORDINATOR: _of_coordinator,
     ApiKey.INIT_PRODUCER_ID: _of_producer_id,
     ApiKey.STREAMS_GROUP_HEARTBEAT: _of_streams_member,
@@ -133,7 +137,9 @@ _MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, Caller, Entity], Sequence[Nee
 # --- requests that are answered in parts -----------------------------------------------------------------------------
 
 
-async def _add_partitions(view: BrokerView, caller: Caller, request: Entity, handle: Handle) -> Answer:
+async def _add_partitions(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
     """Answer AddPartitionsToTxn: all partitions are added or none."""
     key, answered = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
     narrow(view, caller, key, request, PERMISSIONS[key])
@@ -146,23 +152,27 @@ async def _add_partitions(view: BrokerView, caller: Caller, request: Entity, han
     return {answered: [refused_element(key, version, (answered,), *each) for each in zip(topics, errors, strict=True)]}
 
 
-async def _describe_partitions(view: BrokerView, caller: Caller, request: Entity, handle: Handle) -> Answer:
+async def _describe_partitions(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
     """Answer DescribeTopicPartitions. Without names, it lists the topics that the client may see."""
-    refused: dict[str, list[Fields]] = {}
+    refused: dict[str, list[ResponseFields]] = {}
     if request.topics:
-        need = Each("describe", "topic", "topics", "topics")
+        need = PerElement("describe", "topic", "topics", "topics")
         request, refused = narrow(view, caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, request, (need,))
     else:
         names = [name for name in view.image.topics if caller.may("describe", "topic", name)]
         request = replace(request, topics=tuple(SimpleNamespace(name=name) for name in names))
-    answer: Answer = {"topics": [], "next_cursor": None}
+    answer: HandlerResponse = {"topics": [], "next_cursor": None}
     if request.topics:
         answer = await handle(request)
     assert not callable(answer)
     return complete(caller, without_hidden_parts(caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, answer), refused, ())
 
 
-async def _offset_fetch(view: BrokerView, caller: Caller, request: Entity, handle: Handle) -> Answer:
+async def _offset_fetch(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
     """Answer OffsetFetch. If it names no topics, those that the client may not see are left out."""
     key, version, many = ApiKey.OFFSET_FETCH, request.__version__, field(request, "groups")
     if many is None:
@@ -172,7 +182,7 @@ async def _offset_fetch(view: BrokerView, caller: Caller, request: Entity, handl
     split = [_split(view, caller, group) for group in groups]
     answer = await handle(split[0][0] if many is None else replace(request, groups=tuple(part for part, _ in split)))
     fields = answer() if callable(answer) else answer
-    answered: list[Fields] = []
+    answered: list[ResponseFields] = []
     for (_, refused), found in zip(split, (fields,) if many is None else fields["groups"], strict=True):
         seen = [each for each in found["topics"] if _may_see(view, caller.may, each.get("name"), each.get("topic_id"))]
         seen += (refused_element(key, version, path, topic, _TOPIC_REFUSED) for topic in refused)
@@ -185,7 +195,9 @@ async def _offset_fetch(view: BrokerView, caller: Caller, request: Entity, handl
     return lambda: {"groups": answered}
 
 
-async def _share_offsets(view: BrokerView, caller: Caller, request: Entity, handle: Handle) -> Answer:
+async def _share_offsets(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
     """Answer DescribeShareGroupOffsets. If a group names no topics, those that the client may not see are left out."""
     key, path = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, ("groups", "topics")
     request, refused_groups = narrow(view, caller, key, request, PERMISSIONS[key])
@@ -199,19 +211,19 @@ async def _share_offsets(view: BrokerView, caller: Caller, request: Entity, hand
     return complete(caller, answer, refused_groups, ())
 
 
-def _split(view: BrokerView, caller: Caller, group: Entity) -> tuple[Entity, list[Entity]]:
+def _split(view: BrokerView, caller: KafkaClient, group: KafkaMessage) -> tuple[KafkaMessage, list[KafkaMessage]]:
     """Return the request for a group without the topics that the client may not see, and these topics."""
     if group.topics is None:
         return group, []
-    allowed: list[Entity] = []
-    refused: list[Entity] = []
+    allowed: list[KafkaMessage] = []
+    refused: list[KafkaMessage] = []
     for topic in group.topics:
         visible = _may_see(view, caller.is_permitted, _name_in(topic), field(topic, "topic_id"))
         (allowed if visible else refused).append(topic)
     return replace(group, topics=tuple(allowed)), refused
 
 
-def _name_in(topic: Entity) -> str | None:
+def _name_in(topic: KafkaMessage) -> str | None:
     name: str | None = field(topic, "name") or field(topic, "topic_name")
     return name
 
@@ -224,7 +236,9 @@ def _may_see(view: BrokerView, may: Callable[..., bool], name: str | None, topic
     return name is None or may("describe", "topic", name)
 
 
-_ANSWERS: Mapping[ApiKey, Callable[[BrokerView, Caller, Entity, Handle], Awaitable[Answer]]] = {
+_ANSWERS: Mapping[
+    ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage, HandleRequest], Awaitable[HandlerResponse]]
+] = {
     ApiKey.ADD_PARTITIONS_TO_TXN: _add_partitions,
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: _describe_partitions,
     ApiKey.OFFSET_FETCH: _offset_fetch,

@@ -22,15 +22,15 @@ from ottla.raft.metadata.image import KAFKA
 from ottla.wire.spare_buffer import SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
 
-from ..api.produce_wait import BegunProduce
+from ..api.produce_wait import DelayedProduce
 from ..concurrency.memory_budget import ArrivingMessage, MemoryBudget
-from ..observability.request_metrics import RequestMetrics, Timing
+from ..observability.request_metrics import RequestMetrics, RequestTiming
 from ..security.accounts import certified_login
-from .caller import Caller, Hangup, LastAnswer, Parts, Postponed
-from .codec.frames import SMALLEST_REQUEST, FrameReader, SpokeHttp
-from .codec.header import Header, read_header
+from .caller import CloseConnection, FinalResponse, KafkaClient, Postponed, ResponseBuffers
+from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader
+from .codec.header import RequestHeader, read_header
 from .codec.wire import Malformed, WithErrors
-from .limits import Limits
+from .limits import ConnectionLimits
 from .produce import is_unacknowledged
 from .responses import ResponseWriter
 from .versions import OF_LOGINS, ApiKey
@@ -43,7 +43,7 @@ _PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
 _orphans: set[asyncio.Task[None]] = set()
 """The tasks that append the last batches of closed connections. The event loop keeps no reference to them."""
 _NO_FRAME = memoryview(b"")
-BARE_TOKEN = Header(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
+BARE_TOKEN = RequestHeader(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
 WRONG_DOOR = (
     "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n"
@@ -52,37 +52,43 @@ WRONG_DOOR = (
 )
 
 
-class Requests(Protocol):
+class RequestProcessor(Protocol):
     """The listener's methods that a connection uses."""
 
     request_metrics: RequestMetrics
     memory: MemoryBudget
 
     def begin_usual_produce(
-        self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
-    ) -> BegunProduce | None:
-        """Append the batch of a usual request; ``tell`` gets the response. Returns None for others. Raises Hangup."""
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Callable[[ResponseBuffers], None]
+    ) -> DelayedProduce | None:
+        """Append the batch of a usual request; ``tell`` gets the response. Returns None for others. Raises CloseConnection."""
 
-    def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
-        """Return the response to a usual request that need not wait. Otherwise return None. Raises Hangup."""
+    def answer_usual_fetch(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> ResponseBuffers | None:
+        """Return the response to a usual request that need not wait. Otherwise return None. Raises CloseConnection."""
 
-    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts | None] | None:
+    def begin_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Awaitable[ResponseBuffers | None] | None:
         """Append the batches at once. Returns None if the client wants no response.
 
-        Raises Postponed, Malformed or Hangup.
+        Raises Postponed, Malformed or CloseConnection.
         """
 
-    def answer(self, caller: Caller, header: Header, frame: memoryview) -> Coroutine[None, None, Parts]:
-        """Answer any other request. Raises Malformed, Hangup or LastAnswer."""
+    def answer(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Coroutine[None, None, ResponseBuffers]:
+        """Answer any other request. Raises Malformed, Hangup or FinalResponse."""
 
-    def opened(self, connection: "Connection") -> bool:
+    def opened(self, connection: "KafkaConnection") -> bool:
         """Register a new connection. Returns False if it must be closed."""
 
     @property
     def must_log_in(self) -> bool:
         """Whether clients must log in."""
 
-    def closed(self, connection: "Connection") -> None:
+    def closed(self, connection: "KafkaConnection") -> None:
         """Remove a closed connection."""
 
     def taken(self, size: int) -> bool:
@@ -104,37 +110,42 @@ class Requests(Protocol):
 class _Request:
     __slots__ = ("answer", "begun", "frame", "header", "is_pipelined", "parts", "size", "timing", "usual")
 
-    def __init__(self, header: Header, frame: memoryview, timing: Timing) -> None:
+    def __init__(self, header: RequestHeader, frame: memoryview, timing: RequestTiming) -> None:
         self.header = header
         self.timing = timing
         self.frame = frame
         self.size = len(frame)
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
-        self.answer: Awaitable[Parts | None] | None = None
-        self.usual: BegunProduce | None = None  # only the short path sets this field and the next one
-        self.parts: Parts | None = None  # the response, once it is known
+        self.answer: Awaitable[ResponseBuffers | None] | None = None
+        self.usual: DelayedProduce | None = None  # only the short path sets this field and the next one
+        self.parts: ResponseBuffers | None = None  # the response, once it is known
 
     @property
     def is_unacknowledged(self) -> bool:
         return self.usual is None and is_unacknowledged(self.header, self.frame)
 
 
-class Connection(asyncio.BufferedProtocol):
+class KafkaConnection(asyncio.BufferedProtocol):
     """One client's connection. The listener closes it at ``deadline_s``, which every request moves."""
 
     _writer: ResponseWriter  # once the connection is made
     _arriving: ArrivingMessage  # the same
 
     def __init__(
-        self, door: Requests, limits: Limits, shared: bytearray, listener: str = KAFKA, spare: SpareBuffer | None = None
+        self,
+        door: RequestProcessor,
+        limits: ConnectionLimits,
+        shared: bytearray,
+        listener: str = KAFKA,
+        spare: SpareBuffer | None = None,
     ) -> None:
         self._door = door
         self._limits = limits
         self._loop = asyncio.get_running_loop()
-        self._reader = FrameReader(shared, limits.frame_bytes, spare)
+        self._reader = RequestFrameReader(shared, limits.frame_bytes, spare)
         self._metrics, self._now_s = door.request_metrics.kafka, door.request_metrics.now_s
-        self._unsent: Timing | None = None  # of the response that the client has not read yet
+        self._unsent: RequestTiming | None = None  # of the response that the client has not read yet
         self._held = 0
         self._queue: deque[_Request] = deque()
         self._queued_bytes = 0
@@ -147,7 +158,7 @@ class Connection(asyncio.BufferedProtocol):
         self._finishing = False  # reads no more requests, and answers those it has
         self._said_goodbye = False
         self._closing = False
-        self.caller = Caller("", "", listener)
+        self.caller = KafkaClient("", "", listener)
         self.requests = 0  # so far
         self.opened_s = self._loop.time()
         self.deadline_s = self.log_in_by_s = self.opened_s + limits.first_s
@@ -161,7 +172,7 @@ class Connection(asyncio.BufferedProtocol):
         self._writer = ResponseWriter(self._transport, door.memory, timeout_s, door.unsent, self._stuck, self._drained)
         self._arriving = self._reader.memory = ArrivingMessage(door.memory, self._transport, self._memory_granted)
         hosts = _host(transport, "peername"), _host(transport, "sockname")
-        self.caller = Caller(*hosts, self.caller.listener, has_tls=has_tls(transport))
+        self.caller = KafkaClient(*hosts, self.caller.listener, has_tls=has_tls(transport))
         self.caller.certified = certified_login(certified_user(transport))
         if not self._door.opened(self):
             self._abort()
@@ -198,7 +209,9 @@ class Connection(asyncio.BufferedProtocol):
 
     async def _append_unacknowledged(self, requests: list[_Request]) -> None:
         for request in requests:
-            with contextlib.suppress(Hangup, Malformed):  # there is no connection to close; refusals are counted
+            with contextlib.suppress(
+                CloseConnection, Malformed
+            ):  # there is no connection to close; refusals are counted
                 try:
                     if not request.begun:
                         self._begin_produce(request)
@@ -225,7 +238,7 @@ class Connection(asyncio.BufferedProtocol):
                 now_s = self._now_s()
                 received_s = received_s or now_s
                 self._receive(frame, received_s, now_s)
-        except (Malformed, Hangup) as error:
+        except (Malformed, CloseConnection) as error:
             self._refuse(error)
             return
         except Exception:
@@ -306,9 +319,11 @@ class Connection(asyncio.BufferedProtocol):
         is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
         if is_next_fetch and (parts := self._door.answer_usual_fetch(caller, header, frame)) is not None:
             ready_s = self._now_s()
-            self._send(parts, Timing(metrics, caller, received_s, caller.subject, queue_s, ready_s - now_s, ready_s))
+            self._send(
+                parts, RequestTiming(metrics, caller, received_s, caller.subject, queue_s, ready_s - now_s, ready_s)
+            )
             return
-        request = _Request(header, frame, Timing(metrics, caller, received_s, None, queue_s))
+        request = _Request(header, frame, RequestTiming(metrics, caller, received_s, None, queue_s))
         queue.append(request)
         self._queued_bytes += request.size
         has_room = self._door.taken(request.size)
@@ -340,7 +355,7 @@ class Connection(asyncio.BufferedProtocol):
         finally:
             self._is_appending = False
 
-    def _told(self, request: _Request, parts: Parts) -> None:
+    def _told(self, request: _Request, parts: ResponseBuffers) -> None:
         """Send the response to a usual produce request, now or in its turn."""
         request.parts = parts
         if request.begun:  # otherwise the append is still running
@@ -400,12 +415,12 @@ class Connection(asyncio.BufferedProtocol):
                     self._send(parts, request.timing)
                 self._answered(self._queue.popleft())
                 self._pause_or_resume()
-        except LastAnswer as last:
+        except FinalResponse as last:
             self._send(last.parts, request.timing)
             self._drop_queue()
             self.finish()
             self.deadline_s = self._loop.time() + self._limits.first_s
-        except (Malformed, Hangup) as error:
+        except (Malformed, CloseConnection) as error:
             self._refuse(error)
         except Exception:
             self._fail()
@@ -421,7 +436,7 @@ class Connection(asyncio.BufferedProtocol):
         log.exception("kafka.request.failed", api=self._queue[0].header.key.name if self._queue else None)
         self._abort()
 
-    async def _answer(self, request: _Request) -> Parts | None:
+    async def _answer(self, request: _Request) -> ResponseBuffers | None:
         caller, timing = self.caller, request.timing
         if request.begun:
             if request.answer is None:
@@ -438,7 +453,7 @@ class Connection(asyncio.BufferedProtocol):
         timing.subject, timing.throttle_s, caller.subject = caller.subject, caller.pause_ms / 1000, None
         return parts
 
-    def _send(self, parts: Parts, timing: Timing) -> None:
+    def _send(self, parts: ResponseBuffers, timing: RequestTiming) -> None:
         """Write a response and count its errors. The request is finished once the transport has room again."""
         if type(last := parts[-1]) is WithErrors:
             timing.count_errors(last.errors)
@@ -543,9 +558,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def _refuse(self, error: Exception) -> None:
         if not self._closing:
-            level = log.info if isinstance(error, Hangup) else log.warning
+            level = log.info if isinstance(error, CloseConnection) else log.warning
             level("kafka.hung_up", why=str(error), client=self.caller.client_id, host=self.caller.host)
-        if isinstance(error, SpokeHttp) and self._transport is not None and not self._closing:
+        if isinstance(error, HttpRequestDetected) and self._transport is not None and not self._closing:
             self._closing = True
             port = self._limits.http_port or "which is 7080 by default"
             self._transport.write(WRONG_DOOR.format(port=port).encode())

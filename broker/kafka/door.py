@@ -14,32 +14,32 @@ import structlog
 
 from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import LogError
-from ottla.protocol.records import PlainClient
+from ottla.protocol.nodes import PlainClient
 from ottla.raft.metadata.image import KAFKA
 from ottla.raft.metadata.security.quotas import REQUESTS
 from ottla.wire.port import Port
 from ottla.wire.spare_buffer import SpareBuffer
 
 from ..api.fetch import LongPolls
-from ..api.produce_wait import BegunProduce
+from ..api.produce_wait import DelayedProduce
 from ..concurrency.budgets import Budgets, ClientPortLimits
-from ..config import Settings
 from ..observability.connected_clients import OpenConnection
 from ..observability.metrics import Metrics
 from ..observability.request_metrics import waiting_as
 from ..observability.tls_failures import port_of
 from ..security.access import is_private
 from ..security.audit import acting
+from ..settings import Settings
 from .api_versions import answer_api_versions
-from .caller import Caller, Parts
+from .caller import KafkaClient, ResponseBuffers
 from .codec.fetch import fetch
 from .codec.frames import SHARED_BYTES
-from .codec.header import Header, response_header
-from .codec.metadata import MetadataAnswers
+from .codec.header import RequestHeader, response_header
+from .codec.metadata import MetadataHandler
 from .codec.wire import TooLarge
-from .connection import Connection
+from .connection import KafkaConnection
 from .limits import limits_of
-from .logins import Logins
+from .logins import SaslAuthenticator
 from .produce import begin_produce
 from .router import answer_cold, answer_too_large, read_body
 from .throttling import OF_MEMBERS, charge, timed
@@ -61,16 +61,16 @@ CLOSE_WAIT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class KafkaComponents:
     """The parts of the node that the listener needs to serve clients."""
 
     view: BrokerView
     has_room: Callable[[], bool]
     wait_for_room: Callable[[], Awaitable[None]]
-    logins: Logins | None = None  # None: nobody can log in
+    logins: SaslAuthenticator | None = None  # None: nobody can log in
 
 
-class KafkaDoor:
+class KafkaServer:
     """All Kafka ports of a node, with common limits.
 
     They open early, so that a port in use is noticed at once. Clients are served after ``serve``.
@@ -84,7 +84,7 @@ class KafkaDoor:
         self.request_metrics = metrics.by_request
         self.memory = budgets.memory
         self._port_limits = ClientPortLimits(budgets)
-        self._connections: dict[Connection, None] = {}
+        self._connections: dict[KafkaConnection, None] = {}
         self._is_connected = asyncio.Event()  # the sweep waits for it while there is no connection
         self._polls = LongPolls()
         self._spare = SpareBuffer()
@@ -94,9 +94,9 @@ class KafkaDoor:
         self._settings = settings
         self._ports: list[Port] = []
         self._sweeping: asyncio.Task[None] | None = None
-        self._served: Served | None = None
-        self._metadata: MetadataAnswers | None = None
-        self._logins: Logins | None = None
+        self._served: KafkaComponents | None = None
+        self._metadata: MetadataHandler | None = None
+        self._logins: SaslAuthenticator | None = None
         self.must_log_in = False  # clients must log in, by the newest metadata
         self._is_trial = False
         self._refused = self._throttled = 0
@@ -121,11 +121,11 @@ class KafkaDoor:
         for port in self._ports:
             port.answer_tls(context)
 
-    def serve(self, served: Served) -> None:
+    def serve(self, served: KafkaComponents) -> None:
         """Start to serve clients."""
         assert self._ports
         self._served = served
-        self._metadata = MetadataAnswers(served.view)
+        self._metadata = MetadataHandler(served.view)
         self._logins = served.logins
         if served.logins is not None:
             served.logins.access.log = served.view.api.security_log
@@ -181,8 +181,8 @@ class KafkaDoor:
         """The buffer into which all connections read. A node without Kafka clients has none."""
         return bytearray(SHARED_BYTES)
 
-    def _connection(self, listener: str) -> Connection:
-        return Connection(self, self._limits, self._shared, listener, self._spare)
+    def _connection(self, listener: str) -> KafkaConnection:
+        return KafkaConnection(self, self._limits, self._shared, listener, self._spare)
 
     async def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
@@ -198,7 +198,7 @@ class KafkaDoor:
                 except Exception:  # a bug; the other silent connections must still be closed
                     log.exception("kafka.sweep.failed")
 
-    def _is_late(self, connection: Connection, now_s: float) -> bool:
+    def _is_late(self, connection: KafkaConnection, now_s: float) -> bool:
         logs_in_late = self.must_log_in and connection.caller.login is None and connection.log_in_by_s < now_s
         return connection.deadline_s < now_s or logs_in_late
 
@@ -239,7 +239,7 @@ class KafkaDoor:
 
     # --- called by connections ---------------------------------------------------------------------------------------
 
-    def opened(self, connection: Connection) -> bool:
+    def opened(self, connection: KafkaConnection) -> bool:
         """Register a new connection. Returns False if it must be closed."""
         if self._served is None or self._polls.ended:
             return False  # the node is not ready yet, or is stopping
@@ -258,7 +258,7 @@ class KafkaDoor:
         self._is_connected.set()
         return True
 
-    def closed(self, connection: Connection) -> None:
+    def closed(self, connection: KafkaConnection) -> None:
         """Remove a closed connection."""
         self._connections.pop(connection, None)
         if self._served is not None and connection.caller.share_sessions:
@@ -294,21 +294,23 @@ class KafkaDoor:
     # --- requests ----------------------------------------------------------------------------------------------------
 
     def begin_usual_produce(
-        self, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
-    ) -> BegunProduce | None:
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Callable[[ResponseBuffers], None]
+    ) -> DelayedProduce | None:
         """Append the batch of a usual produce request; ``tell`` gets the response. Returns None for other requests."""
         view = self._view_for_short_path(caller, header)
         return None if view is None else begin_usual_produce(view, caller, header, frame, tell)
 
-    def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
+    def answer_usual_fetch(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> ResponseBuffers | None:
         """Return the response to a usual fetch that need not wait. Returns None for other requests."""
         view = self._view_for_short_path(caller, header) if len(frame) <= self._small_bytes_max else None
         return (
             None if view is None else answer_usual_fetch(view, caller, header, frame, self.memory.response_bytes_max())
         )
 
-    def _view_for_short_path(self, caller: Caller, header: Header) -> BrokerView | None:
-        """Return None if the request needs the general path, because of quotas or a missing login. Raises Hangup."""
+    def _view_for_short_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
+        """Return None if the request needs the general path, because of quotas or a missing login. Raises CloseConnection."""
         assert self._served is not None
         view = self._served.view
         if view.api.meter.is_set:
@@ -320,7 +322,9 @@ class KafkaDoor:
             self._check(caller, header.key)
         return view
 
-    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts | None] | None:
+    def begin_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Awaitable[ResponseBuffers | None] | None:
         """Append the batches of a produce request at once. Returns None if the client wants no response."""
         assert self._served is not None
         caller.client_id = header.client_id or caller.client_id
@@ -334,14 +338,16 @@ class KafkaDoor:
         finally:
             charge(view, caller, REQUESTS, 100 * (time.thread_time() - started_s))
 
-    def answer(self, caller: Caller, header: Header, frame: memoryview) -> Coroutine[None, None, Parts]:
-        """Answer any request except Produce. Raises Malformed, Hangup or LastAnswer."""
+    def answer(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Coroutine[None, None, ResponseBuffers]:
+        """Answer any request except Produce. Raises Malformed, Hangup or FinalResponse."""
         assert self._served is not None
         caller.client_id = header.client_id or caller.client_id
         answer, view = partial(self._answer, caller, header, frame), self._served.view
         return timed(view, caller, answer) if view.api.meter.counts_time else answer()
 
-    async def _answer(self, caller: Caller, header: Header, frame: memoryview) -> Parts:
+    async def _answer(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
         assert self._served is not None
         assert self._metadata is not None
         if header.key in OF_LOGINS:
@@ -366,7 +372,7 @@ class KafkaDoor:
         except TooLarge as why:
             return await answer_too_large(caller, header, frame, why, self._offload)
 
-    def _check(self, caller: Caller, key: ApiKey) -> None:
+    def _check(self, caller: KafkaClient, key: ApiKey) -> None:
         """Raise Hangup if the login does not allow this request."""
         if (self.must_log_in or self._is_trial or caller.sasl is not None) and self._logins is not None:
             self._logins.check(caller, key)

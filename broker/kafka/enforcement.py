@@ -4,48 +4,48 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ottla.broker.errors import ApiError
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
-from ..replication.replica import Refused
-from .caller import Caller
-from .codec.entities import Answer, Entity, Fields, id_of
+from .caller import KafkaClient
+from .codec.entities import HandlerResponse, KafkaMessage, ResponseFields, id_of
 from .codec.refusals import refused_element
 from .codec.sources import GROUP, TOPIC
-from .permissions import ERRORS, Each, Need, Shown, Whole
+from .permissions import ERRORS, Filtered, KafkaPermission, PerElement, PerRequest
 from .versions import ApiKey
 from .view import BrokerView
 
-RefusedElements = dict[str, list[Fields]]
+RefusedElements = dict[str, list[ResponseFields]]
 """Elements for the response's arrays, by the array's name."""
 
 
 def require(
-    caller: Caller, operation: Operation, resource: ResourceType, name: str, *, or_cluster: bool = False
+    caller: KafkaClient, operation: Operation, resource: ResourceType, name: str, *, or_cluster: bool = False
 ) -> None:
     """Raise Refused if the client lacks the permission."""
     if not caller.is_permitted(operation, resource, name, or_cluster=or_cluster):
-        raise Refused(ERRORS[resource], f"{caller.principal} may not {operation} this {resource}")
+        raise ApiError(ERRORS[resource], f"{caller.principal} may not {operation} this {resource}")
 
 
 def narrow(
-    view: BrokerView, caller: Caller, key: ApiKey, request: Entity, needs: Iterable[Need]
-) -> tuple[Entity, RefusedElements]:
+    view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, needs: Iterable[KafkaPermission]
+) -> tuple[KafkaMessage, RefusedElements]:
     """Return the part of the request that is allowed, and the answers to the rest.
 
-    Raises Refused if the whole request is not allowed.
+    Raises ApiError if the whole request is not allowed.
     """
     refused: RefusedElements = {}
     for need in needs:
-        if isinstance(need, Whole):
+        if isinstance(need, PerRequest):
             for name in _names(request, need.field):
                 require(caller, need.operation, need.resource, name)
-        elif isinstance(need, Each):
+        elif isinstance(need, PerElement):
             request = _without_refused(view, caller, key, request, need, refused)
     return request, refused
 
 
-def _names(request: Entity, field: str) -> Sequence[str]:
+def _names(request: KafkaMessage, field: str) -> Sequence[str]:
     if not field:
         return (CLUSTER,)
     found = getattr(request, field)
@@ -55,8 +55,13 @@ def _names(request: Entity, field: str) -> Sequence[str]:
 
 
 def _without_refused(
-    view: BrokerView, caller: Caller, key: ApiKey, request: Entity, need: Each, refused: RefusedElements
-) -> Entity:
+    view: BrokerView,
+    caller: KafkaClient,
+    key: ApiKey,
+    request: KafkaMessage,
+    need: PerElement,
+    refused: RefusedElements,
+) -> KafkaMessage:
     """Return the request without the elements that are not allowed, whose answers are added to ``refused``."""
     elements = getattr(request, need.asked, None)
     if not elements:
@@ -72,7 +77,7 @@ def _without_refused(
     return replace(request, **{need.asked: tuple(allowed)})
 
 
-def _resource(view: BrokerView, element: Any, need: Each) -> tuple[ResourceType, str | None]:
+def _resource(view: BrokerView, element: Any, need: PerElement) -> tuple[ResourceType, str | None]:
     """Return the type and the name of the resource. The name is None if no topic has the given id."""
     if isinstance(element, str):
         assert need.resource != "config"
@@ -87,22 +92,24 @@ def _resource(view: BrokerView, element: Any, need: Each) -> tuple[ResourceType,
     return need.resource, getattr(element, need.field, None)
 
 
-def complete(caller: Caller, answer: Answer, refused: RefusedElements, needs: Iterable[Need]) -> Answer:
+def complete(
+    caller: KafkaClient, answer: HandlerResponse, refused: RefusedElements, needs: Iterable[KafkaPermission]
+) -> HandlerResponse:
     """Return the handler's answer with the refused elements, and without those that the client may not see."""
     if callable(answer):
         build = answer
         return (lambda: _joined(build(), refused)) if refused else answer
     for need in needs:
-        if isinstance(need, Shown) and not (need.or_cluster and caller.may(need.operation, "cluster", CLUSTER)):
+        if isinstance(need, Filtered) and not (need.or_cluster and caller.may(need.operation, "cluster", CLUSTER)):
             answer = {**answer, need.answered: list(_visible(caller, answer[need.answered], need))}
     return _joined(answer, refused) if refused else answer
 
 
-def _visible(caller: Caller, elements: Iterable[Fields], need: Shown) -> Iterator[Fields]:
+def _visible(caller: KafkaClient, elements: Iterable[ResponseFields], need: Filtered) -> Iterator[ResponseFields]:
     return (each for each in elements if caller.may(need.operation, need.resource, each[need.field]))
 
 
-def _joined(answer: Fields, refused: RefusedElements) -> Fields:
+def _joined(answer: ResponseFields, refused: RefusedElements) -> ResponseFields:
     if answer.get("error_code"):  # of the whole request
         return answer
     return {**answer, **{name: [*answer[name], *elements] for name, elements in refused.items()}}

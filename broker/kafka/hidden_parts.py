@@ -6,21 +6,21 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import ResourceType
 
-from .caller import Caller
+from .caller import KafkaClient
 from .codec.acls import OPERATIONS
-from .codec.entities import Fields
+from .codec.entities import ResponseFields
 from .versions import ApiKey
 
 UNKNOWN_OPERATIONS = -(2**31)
 _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-def without_hidden_parts(caller: Caller, key: ApiKey, answer: Fields) -> Fields:
+def without_hidden_parts(caller: KafkaClient, key: ApiKey, answer: ResponseFields) -> ResponseFields:
     """Return the answer for this client."""
     return _HIDING[key](caller, answer) if key in _HIDING else answer
 
 
-def allowed_operations(caller: Caller, resource: ResourceType, name: str, possible: int) -> int:
+def allowed_operations(caller: KafkaClient, resource: ResourceType, name: str, possible: int) -> int:
     """Return those of the ``possible`` operations that the client may do, as Kafka's bits."""
     if possible == UNKNOWN_OPERATIONS or not caller.is_checked:
         return possible
@@ -31,18 +31,18 @@ def allowed_operations(caller: Caller, resource: ResourceType, name: str, possib
     )
 
 
-def _of_new_topics(caller: Caller, answer: Fields) -> Fields:
+def _of_new_topics(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
     """Remove the settings of new topics, unless the client may read them."""
     hidden = {"topic_config_error_code": _TOPIC_REFUSED, "configs": [], "num_partitions": -1, "replication_factor": -1}
 
-    def shown(topic: Fields) -> Fields:
+    def shown(topic: ResponseFields) -> ResponseFields:
         visible = topic["error_code"] or caller.may("describe-configs", "topic", topic["name"])
         return topic if visible else {**topic, **hidden}
 
     return {**answer, "topics": list(map(shown, answer["topics"]))}
 
 
-def _of_topics(caller: Caller, answer: Fields) -> Fields:
+def _of_topics(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
     field = "topic_authorized_operations"
     topics = [
         {**each, field: allowed_operations(caller, "topic", each["name"], each[field])} for each in answer["topics"]
@@ -50,7 +50,7 @@ def _of_topics(caller: Caller, answer: Fields) -> Fields:
     return {**answer, "topics": topics}
 
 
-def _of_cluster(caller: Caller, answer: Fields) -> Fields:
+def _of_cluster(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
     field = "cluster_authorized_operations"
     if answer[field] == UNKNOWN_OPERATIONS:
         return answer
@@ -58,11 +58,11 @@ def _of_cluster(caller: Caller, answer: Fields) -> Fields:
     return {**answer, field: allowed_operations(caller, "cluster", CLUSTER, answer[field]) if may_see else 0}
 
 
-def _of_groups(caller: Caller, answer: Fields) -> Fields:
+def _of_groups(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
     """Remove the members of groups that read a topic which the client may not see."""
     field = "authorized_operations"
 
-    def shown(group: Fields) -> Fields:
+    def shown(group: ResponseFields) -> ResponseFields:
         group = {**group, field: allowed_operations(caller, "group", group["group_id"], group[field])}
         if all(caller.may("describe", "topic", name) for name in _topics_of(group)):
             return group
@@ -72,7 +72,7 @@ def _of_groups(caller: Caller, answer: Fields) -> Fields:
     return {**answer, "groups": list(map(shown, answer["groups"]))}
 
 
-def _topics_of(group: Fields) -> Iterator[str]:
+def _topics_of(group: ResponseFields) -> Iterator[str]:
     for member in group.get("members", ()):
         yield from member.get("subscribed_topic_names", ())
         for kind in ("assignment", "target_assignment"):
@@ -83,7 +83,7 @@ def _topics_of(group: Fields) -> Iterator[str]:
         yield from part["source_topics"]
 
 
-_HIDING: Mapping[ApiKey, Callable[[Caller, Fields], Fields]] = {
+_HIDING: Mapping[ApiKey, Callable[[KafkaClient, ResponseFields], ResponseFields]] = {
     ApiKey.CREATE_TOPICS: _of_new_topics,
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: _of_topics,
     ApiKey.DESCRIBE_CLUSTER: _of_cluster,

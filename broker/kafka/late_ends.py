@@ -5,24 +5,24 @@ come, such a client closes the connection and asks again over a new one. The fir
 and would end the next transaction. But that one was begun over a newer connection.
 """
 
-from .caller import Caller
+from .caller import KafkaClient
 
 IDS_MAX = 100_000
 
 
-class LateEnds:
+class EndTxnFence:
     """Remembers for each transactional id the newest connection over which partitions were added."""
 
     def __init__(self) -> None:
         self._newest: dict[str, int] = {}
 
-    def added(self, transactional_id: str, caller: Caller) -> None:
+    def added(self, transactional_id: str, caller: KafkaClient) -> None:
         """Note that a client added partitions to its transaction."""
         newest = max(caller.number, self._newest.pop(transactional_id, 0))
         self._newest[transactional_id] = newest
         if len(self._newest) > IDS_MAX:
             del self._newest[next(iter(self._newest))]
 
-    def is_late(self, transactional_id: str, caller: Caller) -> bool:
+    def is_late(self, transactional_id: str, caller: KafkaClient) -> bool:
         """Return whether a request to end the transaction came over an older connection."""
         return caller.number < self._newest.get(transactional_id, 0)

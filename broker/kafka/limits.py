@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass
 
-from ..config import Settings
+from ..settings import Settings
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class ConnectionLimits:
     """Limits of one connection, and the ``http_port`` that a client who sends HTTP should use. 0 means unknown.
 
     The connection is not read while ``requests`` or ``request_bytes`` are unanswered. ``first_s`` is the time until the
@@ -22,9 +22,9 @@ class Limits:
     http_port: int = 0
 
 
-def limits_of(settings: Settings) -> Limits:
+def limits_of(settings: Settings) -> ConnectionLimits:
     """Return the limits that the settings define."""
-    return Limits(
+    return ConnectionLimits(
         requests=settings.stream_requests_max,
         request_bytes=settings.stream_inflight_bytes_max,
         frame_bytes=settings.frame_bytes_max,

@@ -6,19 +6,20 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.protocol.errors import OttlaError
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
 
 from ..concurrency.budgets import Budgets
-from ..config import Settings, is_loopback, option_of
+from ..listener_addresses import is_loopback
 from ..observability.metrics import Metrics
 from ..security.issuer.tokens import IssuedTokens
+from ..settings import Settings, option_of
 
 if TYPE_CHECKING:
-    from ..lifecycle.assembly import Parts
-    from .door import KafkaDoor
+    from ..lifecycle.assembly import Components
+    from .door import KafkaServer
 
 log = structlog.get_logger(__name__)
 
@@ -37,7 +38,7 @@ class KafkaListener:
     ``external`` is the advertised address of the external port, if there is one.
     """
 
-    door: "KafkaDoor"
+    door: "KafkaServer"
     port: int
     listener: Listener
     external: Listener | None = None
@@ -49,25 +50,25 @@ class KafkaListener:
 
     def serve(
         self,
-        parts: "Parts",
+        parts: "Components",
         settings: Settings,
         secret: bytes | None,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         issued: IssuedTokens | None = None,
     ) -> None:
         """Start to serve clients, because the node is ready.
 
         ``secret`` is that of the cluster, if there is one. ``issued`` checks the tokens of another issuer.
         """
-        from .door import Served
-        from .logins import Logins
+        from .door import KafkaComponents
+        from .logins import SaslAuthenticator
         from .view import BrokerView
 
         view = BrokerView(parts.api, parts.node_id, lambda: parts.manager.image, lambda: parts.quorum.leader_id)
         session_ms_max = settings.connections_max_reauth_ms
-        logins = Logins(lambda: parts.manager.image, secret, clock, chance, session_ms_max, issued)
-        self.door.serve(Served(view, lambda: parts.logs.has_room, parts.logs.wait_for_room, logins))
+        logins = SaslAuthenticator(lambda: parts.manager.image, secret, clock, chance, session_ms_max, issued)
+        self.door.serve(KafkaComponents(view, lambda: parts.logs.has_room, parts.logs.wait_for_room, logins))
         parts.on_security.append(self.door.security_changed)
         parts.api.clients.ports.append(self.door.connections)
 
@@ -77,9 +78,9 @@ async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> 
     address = settings.kafka_address
     if address is None:
         return None
-    from .door import KafkaDoor  # not needed if the Kafka listener is off
+    from .door import KafkaServer  # not needed if the Kafka listener is off
 
-    door = KafkaDoor(settings, metrics, budgets)
+    door = KafkaServer(settings, metrics, budgets)
     port = await _bind(door, address, KAFKA, "kafka")
     host, told = settings.advertised_kafka(port)
     if host and is_loopback(host) and not is_loopback(address[0]):
@@ -92,7 +93,7 @@ async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> 
     return KafkaListener(door, port, Listener(KAFKA, told, host), await _open_external(door, settings))
 
 
-async def _open_external(door: "KafkaDoor", settings: Settings) -> Listener | None:
+async def _open_external(door: "KafkaServer", settings: Settings) -> Listener | None:
     address = settings.kafka_external_address
     if address is None:
         return None
@@ -101,7 +102,7 @@ async def _open_external(door: "KafkaDoor", settings: Settings) -> Listener | No
     return Listener(KAFKA_EXTERNAL, told, host)
 
 
-async def _bind(door: "KafkaDoor", address: tuple[str, int], listener: str, setting: str) -> int:
+async def _bind(door: "KafkaServer", address: tuple[str, int], listener: str, setting: str) -> int:
     """Open one port. If that fails, close the others and raise KafkaPortTaken."""
     try:
         return await door.bind(*address, listener)

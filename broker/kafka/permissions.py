@@ -22,7 +22,7 @@ ERRORS: Mapping[ResourceType, ErrorCode] = {
 """The error of a client that lacks a permission for a resource of this type."""
 
 
-class Whole(NamedTuple):
+class PerRequest(NamedTuple):
     """The whole request is refused without the permission.
 
     ``field`` has the name of the resource, or an array of names, which are all needed. The cluster needs no field.
@@ -33,7 +33,7 @@ class Whole(NamedTuple):
     field: str = ""
 
 
-class Each(NamedTuple):
+class PerElement(NamedTuple):
     """Each element of an array needs the permission. The others are handled.
 
     ``asked`` and ``answered`` are the arrays of the request and the response. ``field`` has the name in an element. Who
@@ -48,7 +48,7 @@ class Each(NamedTuple):
     or_cluster: bool = False
 
 
-class Shown(NamedTuple):
+class Filtered(NamedTuple):
     """Elements of the response that need the permission, and are left out without it."""
 
     operation: Operation
@@ -58,95 +58,106 @@ class Shown(NamedTuple):
     or_cluster: bool = False
 
 
-class InItsCode(NamedTuple):
+class CheckedByHandler(NamedTuple):
     """The handler itself checks this for each resource that the request names."""
 
     operation: Operation
     resource: ResourceType
 
 
-class Nothing(NamedTuple):
+class NoPermission(NamedTuple):
     """Every client may send the request."""
 
 
-Need = Whole | Each | Shown | InItsCode | Nothing
+KafkaPermission = PerRequest | PerElement | Filtered | CheckedByHandler | NoPermission
 
-_READ_GROUP = Whole("read", "group", "group_id")
-_WRITE_TRANSACTION = Whole("write", "transactional-id", "transactional_id")
-_DESCRIBE_CLUSTER, _ALTER_CLUSTER = Whole("describe", "cluster"), Whole("alter", "cluster")
-_DESCRIBE_CONFIGS = Whole("describe-configs", "cluster")
-_DESCRIBE_GROUPS = Each("describe", "group", "group_ids", "groups", "group_id")
+_READ_GROUP = PerRequest("read", "group", "group_id")
+_WRITE_TRANSACTION = PerRequest("write", "transactional-id", "transactional_id")
+_DESCRIBE_CLUSTER, _ALTER_CLUSTER = PerRequest("describe", "cluster"), PerRequest("alter", "cluster")
+_DESCRIBE_CONFIGS = PerRequest("describe-configs", "cluster")
+_DESCRIBE_GROUPS = PerElement("describe", "group", "group_ids", "groups", "group_id")
 _READ_TOPICS, _DESCRIBE_TOPICS = (
-    Each("read", "topic", "topics", "topics"),
-    Each("describe", "topic", "topics", "topics"),
+    PerElement("read", "topic", "topics", "topics"),
+    PerElement("describe", "topic", "topics", "topics"),
 )
-_READ_QUEUES = Each("read", "topic", "topics", "responses", "topic_name")
-_SUBSCRIBED = Whole("describe", "topic", "subscribed_topic_names")
+_READ_QUEUES = PerElement("read", "topic", "topics", "responses", "topic_name")
+_SUBSCRIBED = PerRequest("describe", "topic", "subscribed_topic_names")
 
-PERMISSIONS: Mapping[ApiKey, tuple[Need, ...]] = {
+PERMISSIONS: Mapping[ApiKey, tuple[KafkaPermission, ...]] = {
     # records
-    ApiKey.PRODUCE: (InItsCode("write", "topic"), InItsCode("write", "transactional-id")),
-    ApiKey.FETCH: (InItsCode("read", "topic"),),
+    ApiKey.PRODUCE: (CheckedByHandler("write", "topic"), CheckedByHandler("write", "transactional-id")),
+    ApiKey.FETCH: (CheckedByHandler("read", "topic"),),
     ApiKey.LIST_OFFSETS: (_DESCRIBE_TOPICS,),
-    ApiKey.OFFSET_FOR_LEADER_EPOCH: (Each("describe", "topic", "topics", "topics", "topic"),),
-    ApiKey.METADATA: (InItsCode("describe", "topic"), InItsCode("create", "topic")),
-    ApiKey.DESCRIBE_TOPIC_PARTITIONS: (InItsCode("describe", "topic"),),
-    ApiKey.DELETE_RECORDS: (Each("delete", "topic", "topics", "topics"),),
+    ApiKey.OFFSET_FOR_LEADER_EPOCH: (PerElement("describe", "topic", "topics", "topics", "topic"),),
+    ApiKey.METADATA: (CheckedByHandler("describe", "topic"), CheckedByHandler("create", "topic")),
+    ApiKey.DESCRIBE_TOPIC_PARTITIONS: (CheckedByHandler("describe", "topic"),),
+    ApiKey.DELETE_RECORDS: (PerElement("delete", "topic", "topics", "topics"),),
     ApiKey.DESCRIBE_PRODUCERS: (_READ_TOPICS,),
     # members of groups, and their offsets
-    ApiKey.FIND_COORDINATOR: (InItsCode("describe", "group"), InItsCode("describe", "transactional-id")),
+    ApiKey.FIND_COORDINATOR: (CheckedByHandler("describe", "group"), CheckedByHandler("describe", "transactional-id")),
     ApiKey.JOIN_GROUP: (_READ_GROUP,),
     ApiKey.SYNC_GROUP: (_READ_GROUP,),
     ApiKey.HEARTBEAT: (_READ_GROUP,),
     ApiKey.LEAVE_GROUP: (_READ_GROUP,),
     ApiKey.CONSUMER_GROUP_HEARTBEAT: (_READ_GROUP, _SUBSCRIBED),
     ApiKey.SHARE_GROUP_HEARTBEAT: (_READ_GROUP, _SUBSCRIBED),
-    ApiKey.STREAMS_GROUP_HEARTBEAT: (_READ_GROUP, InItsCode("describe", "topic"), InItsCode("create", "topic")),
+    ApiKey.STREAMS_GROUP_HEARTBEAT: (
+        _READ_GROUP,
+        CheckedByHandler("describe", "topic"),
+        CheckedByHandler("create", "topic"),
+    ),
     ApiKey.OFFSET_COMMIT: (_READ_GROUP, _READ_TOPICS),
-    ApiKey.OFFSET_FETCH: (InItsCode("describe", "group"), InItsCode("describe", "topic")),
-    ApiKey.SHARE_FETCH: (_READ_GROUP, InItsCode("read", "topic")),  # for all partitions of its session
+    ApiKey.OFFSET_FETCH: (CheckedByHandler("describe", "group"), CheckedByHandler("describe", "topic")),
+    ApiKey.SHARE_FETCH: (_READ_GROUP, CheckedByHandler("read", "topic")),  # for all partitions of its session
     ApiKey.SHARE_ACKNOWLEDGE: (_READ_GROUP, _READ_QUEUES),
     # administration of groups
-    ApiKey.LIST_GROUPS: (Shown("describe", "group", "groups", "group_id", or_cluster=True),),
-    ApiKey.DESCRIBE_GROUPS: (Each("describe", "group", "groups", "groups"),),
+    ApiKey.LIST_GROUPS: (Filtered("describe", "group", "groups", "group_id", or_cluster=True),),
+    ApiKey.DESCRIBE_GROUPS: (PerElement("describe", "group", "groups", "groups"),),
     ApiKey.CONSUMER_GROUP_DESCRIBE: (_DESCRIBE_GROUPS,),
     ApiKey.SHARE_GROUP_DESCRIBE: (_DESCRIBE_GROUPS,),
     ApiKey.STREAMS_GROUP_DESCRIBE: (_DESCRIBE_GROUPS,),
-    ApiKey.DELETE_GROUPS: (Each("delete", "group", "groups_names", "results"),),
-    ApiKey.OFFSET_DELETE: (Whole("delete", "group", "group_id"), _READ_TOPICS),
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: (Each("describe", "group", "groups", "groups", "group_id"),),
+    ApiKey.DELETE_GROUPS: (PerElement("delete", "group", "groups_names", "results"),),
+    ApiKey.OFFSET_DELETE: (PerRequest("delete", "group", "group_id"), _READ_TOPICS),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: (PerElement("describe", "group", "groups", "groups", "group_id"),),
     ApiKey.ALTER_SHARE_GROUP_OFFSETS: (_READ_GROUP, _READ_QUEUES),
-    ApiKey.DELETE_SHARE_GROUP_OFFSETS: (Whole("delete", "group", "group_id"), _READ_QUEUES),
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: (PerRequest("delete", "group", "group_id"), _READ_QUEUES),
     # transactions
-    ApiKey.INIT_PRODUCER_ID: (InItsCode("write", "transactional-id"), InItsCode("idempotent-write", "cluster")),
+    ApiKey.INIT_PRODUCER_ID: (
+        CheckedByHandler("write", "transactional-id"),
+        CheckedByHandler("idempotent-write", "cluster"),
+    ),
     ApiKey.ADD_PARTITIONS_TO_TXN: (
-        Whole("write", "transactional-id", "v3_and_below_transactional_id"),
-        InItsCode("write", "topic"),
+        PerRequest("write", "transactional-id", "v3_and_below_transactional_id"),
+        CheckedByHandler("write", "topic"),
     ),
     ApiKey.ADD_OFFSETS_TO_TXN: (_WRITE_TRANSACTION, _READ_GROUP),
     ApiKey.END_TXN: (_WRITE_TRANSACTION,),
     ApiKey.TXN_OFFSET_COMMIT: (_WRITE_TRANSACTION, _READ_GROUP, _READ_TOPICS),
     ApiKey.WRITE_TXN_MARKERS: (_ALTER_CLUSTER,),
-    ApiKey.DESCRIBE_TRANSACTIONS: (Each("describe", "transactional-id", "transactional_ids", "transaction_states"),),
-    ApiKey.LIST_TRANSACTIONS: (Shown("describe", "transactional-id", "transaction_states", "transactional_id"),),
-    # topics and settings
-    ApiKey.CREATE_TOPICS: (Each("create", "topic", "topics", "topics", or_cluster=True),),
-    ApiKey.DELETE_TOPICS: (
-        Each("delete", "topic", "topics", "responses"),
-        Each("delete", "topic", "topic_names", "responses"),
+    ApiKey.DESCRIBE_TRANSACTIONS: (
+        PerElement("describe", "transactional-id", "transactional_ids", "transaction_states"),
     ),
-    ApiKey.CREATE_PARTITIONS: (Each("alter", "topic", "topics", "results"),),
-    ApiKey.DESCRIBE_CONFIGS: (Each("describe-configs", "config", "resources", "results", "resource_name"),),
-    ApiKey.ALTER_CONFIGS: (Each("alter-configs", "config", "resources", "responses", "resource_name"),),
-    ApiKey.INCREMENTAL_ALTER_CONFIGS: (Each("alter-configs", "config", "resources", "responses", "resource_name"),),
+    ApiKey.LIST_TRANSACTIONS: (Filtered("describe", "transactional-id", "transaction_states", "transactional_id"),),
+    # topics and settings
+    ApiKey.CREATE_TOPICS: (PerElement("create", "topic", "topics", "topics", or_cluster=True),),
+    ApiKey.DELETE_TOPICS: (
+        PerElement("delete", "topic", "topics", "responses"),
+        PerElement("delete", "topic", "topic_names", "responses"),
+    ),
+    ApiKey.CREATE_PARTITIONS: (PerElement("alter", "topic", "topics", "results"),),
+    ApiKey.DESCRIBE_CONFIGS: (PerElement("describe-configs", "config", "resources", "results", "resource_name"),),
+    ApiKey.ALTER_CONFIGS: (PerElement("alter-configs", "config", "resources", "responses", "resource_name"),),
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: (
+        PerElement("alter-configs", "config", "resources", "responses", "resource_name"),
+    ),
     ApiKey.LIST_CONFIG_RESOURCES: (_DESCRIBE_CONFIGS,),
     # the cluster
-    ApiKey.API_VERSIONS: (Nothing(),),
-    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: (Nothing(),),
-    ApiKey.PUSH_TELEMETRY: (Nothing(),),
-    ApiKey.SASL_HANDSHAKE: (Nothing(),),
-    ApiKey.SASL_AUTHENTICATE: (Nothing(),),
-    ApiKey.DESCRIBE_CLUSTER: (Nothing(),),
+    ApiKey.API_VERSIONS: (NoPermission(),),
+    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: (NoPermission(),),
+    ApiKey.PUSH_TELEMETRY: (NoPermission(),),
+    ApiKey.SASL_HANDSHAKE: (NoPermission(),),
+    ApiKey.SASL_AUTHENTICATE: (NoPermission(),),
+    ApiKey.DESCRIBE_CLUSTER: (NoPermission(),),
     ApiKey.DESCRIBE_QUORUM: (_DESCRIBE_CLUSTER,),
     ApiKey.DESCRIBE_LOG_DIRS: (_DESCRIBE_CLUSTER,),
     ApiKey.ALTER_REPLICA_LOG_DIRS: (_ALTER_CLUSTER,),
@@ -161,7 +172,7 @@ PERMISSIONS: Mapping[ApiKey, tuple[Need, ...]] = {
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: (_ALTER_CLUSTER,),
     # quotas
     ApiKey.DESCRIBE_CLIENT_QUOTAS: (_DESCRIBE_CONFIGS,),
-    ApiKey.ALTER_CLIENT_QUOTAS: (Whole("alter-configs", "cluster"),),
+    ApiKey.ALTER_CLIENT_QUOTAS: (PerRequest("alter-configs", "cluster"),),
 }
 
 CHANGES = frozenset(

@@ -15,23 +15,23 @@ from typing import NamedTuple
 
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.produce import ACKS_NONE, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from ottla.raft.metadata.security.quotas import PRODUCE
 
 from ..api.produce import PendingProduce
-from ..api.produce_wait import WAIT_S_MAX, BegunProduce
+from ..api.produce_wait import WAIT_S_MAX, DelayedProduce
 from ..observability.request_contents import errors_in
-from .caller import Caller, Hangup, Parts, Postponed
-from .codec.header import Header, response_header
+from .caller import CloseConnection, KafkaClient, Postponed, ResponseBuffers
+from .codec.header import RequestHeader, response_header
 from .codec.leaders import current_leader, node_endpoints
 from .codec.oversized_produce import omitted_size
 from .codec.schema_reader import BoundedCursor
 from .codec.wire import INT32, INT64, NO_TAGS, Malformed, count, nullable_string, string, with_errors
 from .throttling import charge
-from .versions import JOINS_SINCE, SERVED, ApiKey
+from .versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey
 from .view import BrokerView
 
-OLDEST = SERVED[ApiKey.PRODUCE].oldest
+OLDEST = SUPPORTED_VERSIONS[ApiKey.PRODUCE].oldest
 CODEC_AT = 22
 """Position of the low byte of a batch's attributes. Its lowest three bits are the compression codec."""
 OFFSET_0 = bytes(8)
@@ -43,13 +43,13 @@ ZSTD_SINCE = 7
 ABORTABLE_SINCE = 11
 """First version whose clients know TRANSACTION_ABORTABLE."""
 NO_TOPIC = TopicId("")
-_FLEXIBLE_SINCE = SERVED[ApiKey.PRODUCE].flexible
+_FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE].flexible
 _JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
 _ACKS_AND_TIMEOUT = struct.Struct(">hi")
 _RESULT = struct.Struct(">ihqqq")
 
 
-class Named(NamedTuple):
+class ProducedPartition(NamedTuple):
     """One partition of the request, with its topic's name. ``records`` is None if the request has null."""
 
     topic: str
@@ -57,38 +57,38 @@ class Named(NamedTuple):
     records: memoryview | None
 
 
-class Decoded(NamedTuple):
+class DecodedProduce(NamedTuple):
     """A decoded Produce request."""
 
     transactional_id: str | None
     acks: int
     timeout_ms: int
-    partitions: list[Named]
+    partitions: list[ProducedPartition]
 
 
-def decode_produce(frame: memoryview, position: int, version: int) -> Decoded:
+def decode_produce(frame: memoryview, position: int, version: int) -> DecodedProduce:
     """Decode the request from ``position`` on. Raises Malformed."""
     flexible = version >= _FLEXIBLE_SINCE
     cursor = BoundedCursor(frame, position)
     transactional_id = cursor.string(flexible) if version >= OLDEST else None
     acks, timeout_ms = cursor.fields(_ACKS_AND_TIMEOUT)
-    partitions: list[Named] = []
+    partitions: list[ProducedPartition] = []
     for _ in range(cursor.counted(flexible) or 0):
         topic = cursor.string(flexible) or ""
         for _ in range(cursor.counted(flexible) or 0):
-            partitions.append(Named(topic, cursor.int32(), cursor.bytes_(flexible)))
+            partitions.append(ProducedPartition(topic, cursor.int32(), cursor.bytes_(flexible)))
             cursor.tags(flexible)
         cursor.tags(flexible)
     cursor.tags(flexible)
-    return Decoded(transactional_id, acks, timeout_ms, partitions)
+    return DecodedProduce(transactional_id, acks, timeout_ms, partitions)
 
 
 def begin_produce(
-    view: BrokerView, caller: Caller, header: Header, frame: memoryview
-) -> Awaitable[Parts | None] | None:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
+) -> Awaitable[ResponseBuffers | None] | None:
     """Append all batches that can be appended now, in order. Returns an awaitable for the response.
 
-    With acks=0 there is none. If a batch fails then, the awaitable raises Hangup: when the connection closes, the
+    With acks=0 there is none. If a batch fails then, the awaitable raises CloseConnection: when the connection closes, the
     client looks for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a new
     partition.
     """
@@ -121,7 +121,7 @@ def begin_produce(
     return None
 
 
-def is_unacknowledged(header: Header, frame: memoryview) -> bool:
+def is_unacknowledged(header: RequestHeader, frame: memoryview) -> bool:
     """Return whether this is a Produce request with acks=0."""
     if header.key is not ApiKey.PRODUCE or header.version < OLDEST:
         return False
@@ -134,7 +134,11 @@ def is_unacknowledged(header: Header, frame: memoryview) -> bool:
 
 
 async def _finish_unacknowledged(
-    view: BrokerView, caller: Caller, header: Header, refused: dict[int, tuple[ErrorCode, str]], pending: BegunProduce
+    view: BrokerView,
+    caller: KafkaClient,
+    header: RequestHeader,
+    refused: dict[int, tuple[ErrorCode, str]],
+    pending: DelayedProduce,
 ) -> None:
     """Wait until the batches of a request with acks=0 are appended. Meanwhile they count as bytes in flight."""
     response = await view.api.finish_produce(pending)
@@ -143,20 +147,20 @@ async def _finish_unacknowledged(
         response = ProduceResponse((*early, *(_known(each, header.version) for each in response.partitions)))
         view.api.request_metrics.kafka[header.key].count_errors(errors_in(response))  # no response carries them
         view.api.note_unacknowledged(caller, response)
-        raise Hangup("a Produce request with acks=0 failed")
+        raise CloseConnection("a Produce request with acks=0 failed")
 
 
 async def _answer_late(
     view: BrokerView,
-    caller: Caller,
-    header: Header,
-    asked: Decoded,
+    caller: KafkaClient,
+    header: RequestHeader,
+    asked: DecodedProduce,
     refused: dict[int, tuple[ErrorCode, str]],
     pending: PendingProduce,
     pause_ms: int,
-    named: list[Named],
+    named: list[ProducedPartition],
     late: list[int],
-) -> Parts | None:
+) -> ResponseBuffers | None:
     """Append the batches of new partitions once this broker leads them. ``late`` has their indexes in ``named``."""
     await view.api.new_partitions.wait([(named[index].topic, named[index].partition) for index in late])
     topics = view.image.topics
@@ -167,17 +171,17 @@ async def _answer_late(
     return None
 
 
-def _target(topics: object, named: Named) -> ProducePartition:
+def _target(topics: object, named: ProducedPartition) -> ProducePartition:
     topic = topics.get(named.topic)  # type: ignore[attr-defined]
     return ProducePartition(NO_TOPIC if topic is None else topic.topic_id, named.partition, len(_records(named)))
 
 
-def _records(named: Named) -> memoryview:
+def _records(named: ProducedPartition) -> memoryview:
     assert named.records is not None
     return named.records
 
 
-def _refusals(asked: Decoded, version: int) -> Iterable[tuple[ErrorCode, str] | None]:
+def _refusals(asked: DecodedProduce, version: int) -> Iterable[tuple[ErrorCode, str] | None]:
     """Yield, for each partition, an error that is known without its log, or None."""
     lacks_id = asked.transactional_id is None and any(map(_is_transactional, asked.partitions))
     for named in asked.partitions:
@@ -206,12 +210,12 @@ def _refusals(asked: Decoded, version: int) -> Iterable[tuple[ErrorCode, str] | 
             yield None
 
 
-def _is_transactional(named: Named) -> bool:
+def _is_transactional(named: ProducedPartition) -> bool:
     records = named.records or b""
     return len(records) > CODEC_AT and bool(records[CODEC_AT] & TRANSACTIONAL)
 
 
-def _not_permitted(caller: Caller, asked: Decoded) -> dict[int, tuple[ErrorCode, str]]:
+def _not_permitted(caller: KafkaClient, asked: DecodedProduce) -> dict[int, tuple[ErrorCode, str]]:
     """Return the partitions that the client may not write to, by their index in the request."""
     name = asked.transactional_id if any(map(_is_transactional, asked.partitions)) else None
     if name and not caller.is_permitted("write", "transactional-id", name):
@@ -226,13 +230,13 @@ def _not_permitted(caller: Caller, asked: Decoded) -> dict[int, tuple[ErrorCode,
 
 async def _answer(
     view: BrokerView,
-    caller: Caller,
-    header: Header,
-    asked: Decoded,
+    caller: KafkaClient,
+    header: RequestHeader,
+    asked: DecodedProduce,
     refused: dict[int, tuple[ErrorCode, str]],
-    pending: BegunProduce,
+    pending: DelayedProduce,
     pause_ms: int,
-) -> Parts:
+) -> ResponseBuffers:
     response = await view.api.finish_produce(pending)
     done = iter(response.partitions)
     results = [
@@ -246,8 +250,12 @@ async def _answer(
 
 
 def encode_response(
-    view: BrokerView, caller: Caller, header: Header, results: Sequence[tuple[str, ProduceResult]], pause_ms: int = 0
-) -> Parts:
+    view: BrokerView,
+    caller: KafkaClient,
+    header: RequestHeader,
+    results: Sequence[tuple[str, ProduceResult]],
+    pause_ms: int = 0,
+) -> ResponseBuffers:
     """Return the whole response. ``results`` is explained at ``encode_produce``."""
     leaders = [result.leader for _, result in results if result.leader is not None]
     body = encode_produce(

@@ -8,8 +8,8 @@ from ottla.wire.passing_on import PartWriter, copied_bytes
 from ottla.wire.traffic import sent_bytes
 
 from ..concurrency.memory_budget import MemoryBudget
-from ..concurrency.watchdog import Watchdog
-from .caller import Parts
+from ..concurrency.watchdog import LazyTimeout
+from .caller import ResponseBuffers
 from .codec.wire import INT32
 
 JOINED_BYTES_MAX = 16 << 10
@@ -41,10 +41,10 @@ class ResponseWriter:
         self._memory = memory.reservation("responses")
         self._on_drained = on_drained
         self._count_unsent = count_unsent
-        self._watchdog = Watchdog(timeout_s, on_stuck, lambda: sent_bytes(transport))
+        self._watchdog = LazyTimeout(timeout_s, on_stuck, lambda: sent_bytes(transport))
         self.unread_bytes = 0
 
-    def write(self, parts: Parts) -> None:
+    def write(self, parts: ResponseBuffers) -> None:
         """Write one response, unless the connection is closing."""
         if self._transport.is_closing():
             return

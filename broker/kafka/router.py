@@ -6,13 +6,13 @@ from functools import cache, partial
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 
-from ..replication.replica import Refused
-from .caller import Caller, Hangup, Parts
-from .codec.aside import LARGE_REQUEST_BYTES, RunAside, is_large
-from .codec.entities import Answer, Entity, decode, duration, encode, is_loaded, load
-from .codec.header import Header, response_header
+from .caller import CloseConnection, KafkaClient, ResponseBuffers
+from .codec.aside import LARGE_REQUEST_BYTES, RunInExecutor, is_large
+from .codec.entities import HandlerResponse, KafkaMessage, decode, duration, encode, is_loaded, load
+from .codec.header import RequestHeader, response_header
 from .codec.refusals import encode_error
 from .codec.schema_reader import GROUP_ELEMENTS_MAX
 from .codec.wire import Malformed, TooLarge
@@ -21,11 +21,11 @@ from .view import BrokerView
 
 log = structlog.get_logger(__name__)
 
-Handler = Callable[[BrokerView, Caller, Header, Entity], Awaitable[Answer]]
+KafkaHandler = Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]]
 """A handler returns every field of the response's newest version, except the throttle time."""
 
 
-async def read_body(header: Header, frame: memoryview, run_aside: RunAside) -> Entity:
+async def read_body(header: RequestHeader, frame: memoryview, run_aside: RunInExecutor) -> KafkaMessage:
     """Decode the request's body. Raises Malformed."""
     if not is_loaded(header.key, header.version):
         await run_aside(partial(_prepare, header.key, header.version))
@@ -34,8 +34,8 @@ async def read_body(header: Header, frame: memoryview, run_aside: RunAside) -> E
 
 
 async def answer_too_large(
-    caller: Caller, header: Header, frame: memoryview, why: TooLarge, run_aside: RunAside
-) -> Parts:
+    caller: KafkaClient, header: RequestHeader, frame: memoryview, why: TooLarge, run_aside: RunInExecutor
+) -> ResponseBuffers:
     """Return a response with an error. Raises Malformed if the response has no field for one."""
     body = await run_aside(partial(_refuse_large, header, frame[header.body_at :]))
     if body is None:
@@ -44,7 +44,7 @@ async def answer_too_large(
     return (response_header(header.key, header.version, header.correlation_id), body)
 
 
-def _refuse_large(header: Header, body: memoryview) -> bytes | None:
+def _refuse_large(header: RequestHeader, body: memoryview) -> bytes | None:
     """Encode an error for a request that exceeds a limit. It is read only if each thing that it names gets its own."""
     key, version = header.key, header.version
     refusal = encode_error(key, version, ErrorCode.INVALID_REQUEST)
@@ -61,27 +61,29 @@ def _prepare(key: ApiKey, version: int) -> None:
     load(key, version)
 
 
-async def answer_cold(view: BrokerView, caller: Caller, header: Header, request: Entity, run_aside: RunAside) -> Parts:
-    """Return the whole response. Raises Hangup."""
+async def answer_cold(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage, run_aside: RunInExecutor
+) -> ResponseBuffers:
+    """Return the whole response. Raises CloseConnection."""
     try:
         answer = await _handlers()[header.key](view, caller, header, request)
-    except Refused as refused:
+    except ApiError as refused:
         refusal = await run_aside(partial(encode_error, header.key, header.version, refused.error, request))
         if refusal is None:
-            raise Hangup(f"{header.key.name}: {refused}") from refused
+            raise CloseConnection(f"{header.key.name}: {refused}") from refused
         return (response_header(header.key, header.version, header.correlation_id), refusal)
     write = partial(_encoded, header, answer, caller.pause_ms)
     body = await run_aside(write) if callable(answer) or is_large(answer) else write()
     return (response_header(header.key, header.version, header.correlation_id), body)
 
 
-def _encoded(header: Header, answer: Answer, throttle_ms: int) -> bytes:
+def _encoded(header: RequestHeader, answer: HandlerResponse, throttle_ms: int) -> bytes:
     fields = answer() if callable(answer) else answer
     return encode(header.key, header.version, {"throttle_time": duration(throttle_ms), **fields})
 
 
 @cache
-def _handlers() -> dict[ApiKey, Handler]:
+def _handlers() -> dict[ApiKey, KafkaHandler]:
     """Return the handler of each request, which first checks the caller's permissions.
 
     They are loaded at first use: a node without Kafka clients does not need them.

@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 from ottla.protocol.error_codes import ErrorCode
 
-from ..security.accounts import Login
+from ..security.accounts import Authentication
 from ..security.bearer import BearerExchange
 from ..security.scram import ScramExchange
 from .versions import ApiKey
@@ -20,7 +20,7 @@ SASL_AUTHENTICATION_FAILED = 58
 PLAIN, OAUTHBEARER = "PLAIN", "OAUTHBEARER"
 
 
-class State(Enum):
+class SaslState(Enum):
     """The state of a connection."""
 
     NEW = auto()  # nobody has logged in
@@ -28,7 +28,7 @@ class State(Enum):
     READY = auto()  # the client has logged in
 
 
-class Reaction(Enum):
+class SaslAction(Enum):
     """The node's reaction to a request."""
 
     SERVE = auto()
@@ -37,17 +37,17 @@ class Reaction(Enum):
     REFUSE = auto()  # answer with ILLEGAL_SASL_STATE, and close the connection
 
 
-REACTIONS: Mapping[State, Mapping[ApiKey | None, Reaction]] = {
-    State.NEW: {
-        ApiKey.SASL_HANDSHAKE: Reaction.BEGIN,
-        ApiKey.SASL_AUTHENTICATE: Reaction.REFUSE,
-        None: Reaction.SERVE,
+REACTIONS: Mapping[SaslState, Mapping[ApiKey | None, SaslAction]] = {
+    SaslState.NEW: {
+        ApiKey.SASL_HANDSHAKE: SaslAction.BEGIN,
+        ApiKey.SASL_AUTHENTICATE: SaslAction.REFUSE,
+        None: SaslAction.SERVE,
     },
-    State.EXCHANGE: {ApiKey.SASL_AUTHENTICATE: Reaction.CONTINUE},
-    State.READY: {
-        ApiKey.SASL_HANDSHAKE: Reaction.BEGIN,
-        ApiKey.SASL_AUTHENTICATE: Reaction.REFUSE,
-        None: Reaction.SERVE,
+    SaslState.EXCHANGE: {ApiKey.SASL_AUTHENTICATE: SaslAction.CONTINUE},
+    SaslState.READY: {
+        ApiKey.SASL_HANDSHAKE: SaslAction.BEGIN,
+        ApiKey.SASL_AUTHENTICATE: SaslAction.REFUSE,
+        None: SaslAction.SERVE,
     },
 }
 """The reaction to each request. None stands for all others; without one, the connection is closed."""
@@ -63,11 +63,11 @@ class SaslSession:
     __slots__ = ("_mechanism", "_state", "ends_at_s", "exchange", "has_bare_tokens", "login")
 
     def __init__(self) -> None:
-        self._state = State.NEW
+        self._state = SaslState.NEW
         self._mechanism = ""
         self.exchange: ScramExchange | BearerExchange | None = None  # None for PLAIN, which has only one message
         self.has_bare_tokens = False
-        self.login: Login | None = None
+        self.login: Authentication | None = None
         self.ends_at_s = math.inf
 
     @property
@@ -78,35 +78,35 @@ class SaslSession:
     @property
     def is_exchanging(self) -> bool:
         """Whether the next request must be a message of the mechanism."""
-        return self._state is State.EXCHANGE
+        return self._state is SaslState.EXCHANGE
 
-    def reaction(self, key: ApiKey) -> Reaction | None:
+    def reaction(self, key: ApiKey) -> SaslAction | None:
         """Return what to do with a request, or None if the connection must be closed."""
         row = REACTIONS[self._state]
         return row.get(key, row.get(None))
 
     def begin(self, mechanism: str, possible: Sequence[str], version: int) -> int:
         """Begin an exchange. Returns the error code for the client; any error ends the connection."""
-        assert self.reaction(ApiKey.SASL_HANDSHAKE) is Reaction.BEGIN
+        assert self.reaction(ApiKey.SASL_HANDSHAKE) is SaslAction.BEGIN
         if mechanism not in possible:
             return ErrorCode.UNSUPPORTED_SASL_MECHANISM
         if self.login is not None and mechanism != self._mechanism:
             return SASL_AUTHENTICATION_FAILED  # as in Kafka, a client cannot change the mechanism
-        self._state, self._mechanism, self.has_bare_tokens = State.EXCHANGE, mechanism, version == 0
+        self._state, self._mechanism, self.has_bare_tokens = SaslState.EXCHANGE, mechanism, version == 0
         return ErrorCode.NONE
 
-    def succeed(self, login: Login, now_s: float, now_ms: int, session_ms_max: int) -> int | None:
+    def succeed(self, login: Authentication, now_s: float, now_ms: int, session_ms_max: int) -> int | None:
         """End the exchange with a login. Returns how many milliseconds it is valid, and 0 if that is not limited.
 
         Returns None if the client was logged in as another user, which ends the connection. ``session_ms_max`` is the
         limit for all logins, or 0.
         """
-        assert self._state is State.EXCHANGE
+        assert self._state is SaslState.EXCHANGE
         if self.login is not None and self.login.user != login.user:
             return None
         limits = [session_ms_max] if session_ms_max else []
         if login.expires_at_ms is not None:
             limits.append(max(1, login.expires_at_ms - now_ms))
-        self._state, self.login, self.exchange, self.has_bare_tokens = State.READY, login, None, False
+        self._state, self.login, self.exchange, self.has_bare_tokens = SaslState.READY, login, None, False
         self.ends_at_s = now_s + min(limits) / 1000 if limits else math.inf
         return min(limits, default=0)

@@ -1,17 +1,17 @@
 """Share sessions: the partitions that a member of a share group fetches on one connection (KIP-932)."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 
-from ..replication.replica import Refused
-from .caller import Caller
+from .caller import KafkaClient
 
 SESSIONS_MAX = 2_000
 EPOCH_MAX = 2**31 - 1
 FIRST, FINAL = 0, -1
 """The epochs of a request that opens a session, and of one that closes it."""
 
-Name = tuple[str, str]
+ShareSessionKey = tuple[str, str]
 """A group and one of its members."""
 
 
@@ -31,38 +31,38 @@ class ShareSessions:
     def __init__(self) -> None:
         self._count = 0
 
-    def open(self, caller: Caller, name: Name) -> ShareSession:
+    def open(self, caller: KafkaClient, name: ShareSessionKey) -> ShareSession:
         """Begin a session, in place of one that the member has on this connection.
 
-        Raises Refused: SHARE_SESSION_LIMIT_REACHED.
+        Raises ApiError: SHARE_SESSION_LIMIT_REACHED.
         """
         if name not in caller.share_sessions:
             if self._count >= SESSIONS_MAX:
-                raise Refused(ErrorCode.SHARE_SESSION_LIMIT_REACHED, f"this node has {SESSIONS_MAX} share sessions")
+                raise ApiError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, f"this node has {SESSIONS_MAX} share sessions")
             self._count += 1
         session = caller.share_sessions[name] = ShareSession()
         return session
 
-    def use(self, caller: Caller, name: Name, epoch: int) -> ShareSession:
+    def use(self, caller: KafkaClient, name: ShareSessionKey, epoch: int) -> ShareSession:
         """Return the session of a later request, and close it if that is the last one.
 
-        Raises Refused: SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH.
+        Raises ApiError: SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH.
         """
         session: ShareSession | None = caller.share_sessions.get(name)
         if session is None:
-            raise Refused(ErrorCode.SHARE_SESSION_NOT_FOUND, f"{name[1]} has no share session on this connection")
+            raise ApiError(ErrorCode.SHARE_SESSION_NOT_FOUND, f"{name[1]} has no share session on this connection")
         if epoch == FINAL:
             del caller.share_sessions[name]
             self._count -= 1
             return session
         if epoch != session.next_epoch:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_SHARE_SESSION_EPOCH, f"the session's next epoch is {session.next_epoch}, not {epoch}"
             )
         session.next_epoch = 1 if epoch == EPOCH_MAX else epoch + 1
         return session
 
-    def drop(self, caller: Caller) -> list[tuple[Name, ShareSession]]:
+    def drop(self, caller: KafkaClient) -> list[tuple[ShareSessionKey, ShareSession]]:
         """End all sessions of a connection, and return them."""
         ended = list(caller.share_sessions.items())
         caller.share_sessions.clear()

@@ -8,13 +8,13 @@ import time
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.security.quotas import MUTATIONS, REQUESTS
 
-from ..quota.processor_time import ProcessorTime
-from ..replication.replica import Refused
-from .caller import Caller, Parts
-from .codec.header import Header
+from ..quota.processor_time import CpuTime
+from .caller import KafkaClient, ResponseBuffers
+from .codec.header import RequestHeader
 from .versions import ApiKey
 from .view import BrokerView
 
@@ -42,7 +42,7 @@ _KNOW_THE_ERROR: Mapping[ApiKey, int] = {
 """The first versions whose clients know THROTTLING_QUOTA_EXCEEDED. Others only pause."""
 
 
-def charge(view: BrokerView, caller: Caller, name: str, amount: float) -> int:
+def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> int:
     """Count what a client uses. Returns the milliseconds that it must pause, and has its connection pause."""
     meter = view.api.meter
     if not meter.is_set:
@@ -53,19 +53,21 @@ def charge(view: BrokerView, caller: Caller, name: str, amount: float) -> int:
     return pause_ms
 
 
-async def timed(view: BrokerView, caller: Caller, answer: Callable[[], Coroutine[Any, Any, Parts]]) -> Parts:
+async def timed(
+    view: BrokerView, caller: KafkaClient, answer: Callable[[], Coroutine[Any, Any, ResponseBuffers]]
+) -> ResponseBuffers:
     """Answer a request, and count the processor's time that this takes."""
     charge(view, caller, REQUESTS, 0)
-    work = ProcessorTime(answer(), time.thread_time)
+    work = CpuTime(answer(), time.thread_time)
     try:
         return await work
     finally:
         charge(view, caller, REQUESTS, 100 * work.spent_s)
 
 
-def check_mutations(view: BrokerView, caller: Caller, header: Header) -> None:
+def check_mutations(view: BrokerView, caller: KafkaClient, header: RequestHeader) -> None:
     """Raise Refused if the client has created and deleted too many partitions, and its version knows the error."""
     if charge(view, caller, MUTATIONS, 0) and header.version >= _KNOW_THE_ERROR[header.key]:
-        raise Refused(
+        raise ApiError(
             ErrorCode.THROTTLING_QUOTA_EXCEEDED, f"the quota {MUTATIONS} is used up; try again in {caller.pause_ms} ms"
         )

@@ -9,20 +9,20 @@ import struct
 from collections.abc import Callable
 
 from ottla.log.environment.file_piece import Content
-from ottla.protocol.records import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
+from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
 from ottla.raft.metadata.security.state import Operation
 
 from ..api.fetch import TURN
-from ..api.produce_wait import BegunProduce
-from .caller import Caller, Parts
+from ..api.produce_wait import DelayedProduce
+from .caller import KafkaClient, ResponseBuffers
 from .codec.fetch_request import FULL_FETCH_EPOCHS, READ_COMMITTED, TOPIC_IDS_SINCE
-from .codec.header import Header
+from .codec.header import RequestHeader
 from .codec.wire import topic_id_of, uvarint
 from .produce import CODEC_AT, OFFSET_0, encode_response
-from .versions import SERVED, ApiKey
+from .versions import SUPPORTED_VERSIONS, ApiKey
 from .view import BrokerView
 
-_PRODUCE_SINCE = SERVED[ApiKey.PRODUCE].flexible
+_PRODUCE_SINCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE].flexible
 _ONE = 2  # the count of a compact array with one element
 _SHORT_MAX = 0x7F  # the largest varint of one byte
 
@@ -46,8 +46,12 @@ assert _SHORT_MAX < TURN, "a request with more partitions must let other tasks r
 
 
 def begin_usual_produce(
-    view: BrokerView, caller: Caller, header: Header, frame: memoryview, tell: Callable[[Parts], None]
-) -> BegunProduce | None:
+    view: BrokerView,
+    caller: KafkaClient,
+    header: RequestHeader,
+    frame: memoryview,
+    tell: Callable[[ResponseBuffers], None],
+) -> DelayedProduce | None:
     """Append the batch of a request for one partition, with acks=all and without a transaction.
 
     ``tell`` gets the response, possibly during this call. It must not raise.
@@ -105,8 +109,8 @@ def _decode_produce(frame: memoryview, at: int) -> tuple[int, bytes, str, int, m
 
 
 def answer_usual_fetch(
-    view: BrokerView, caller: Caller, header: Header, frame: memoryview, bytes_max: int
-) -> Parts | None:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview, bytes_max: int
+) -> ResponseBuffers | None:
     """Return the response to a fetch of one topic without a session or a rack, if enough records are there.
 
     ``bytes_max`` limits the size of the response.
@@ -149,6 +153,6 @@ def answer_usual_fetch(
     return parts
 
 
-def _note_use(caller: Caller, operation: Operation, topic: str) -> None:
+def _note_use(caller: KafkaClient, operation: Operation, topic: str) -> None:
     """Note a permitted request for the audit log, and for the report of mode ``trial``."""
     caller.is_permitted(operation, "topic", topic)

@@ -93,7 +93,7 @@ OF_LOGINS = frozenset({ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
 """Requests by which clients log in."""
 
 
-class Versions(NamedTuple):
+class VersionRange(NamedTuple):
     """The served versions of a request. ``flexible`` is the first version with compact lengths and tagged fields.
 
     It is larger than ``newest`` if no served version has them.
@@ -104,71 +104,71 @@ class Versions(NamedTuple):
     flexible: int
 
 
-SERVED: dict[ApiKey, Versions] = {
-    ApiKey.PRODUCE: Versions(3, 12, 9),
-    ApiKey.FETCH: Versions(4, 17, 12),
-    ApiKey.LIST_OFFSETS: Versions(1, 10, 6),
-    ApiKey.METADATA: Versions(0, 13, 9),
-    ApiKey.OFFSET_COMMIT: Versions(2, 10, 8),
-    ApiKey.OFFSET_FETCH: Versions(1, 10, 6),
-    ApiKey.FIND_COORDINATOR: Versions(0, 6, 3),
-    ApiKey.JOIN_GROUP: Versions(0, 9, 6),
-    ApiKey.HEARTBEAT: Versions(0, 4, 4),
-    ApiKey.LEAVE_GROUP: Versions(0, 5, 4),
-    ApiKey.SYNC_GROUP: Versions(0, 5, 4),
-    ApiKey.DESCRIBE_GROUPS: Versions(0, 6, 5),
-    ApiKey.LIST_GROUPS: Versions(0, 5, 3),
-    ApiKey.SASL_HANDSHAKE: Versions(0, 1, 2),
-    ApiKey.API_VERSIONS: Versions(0, 4, 3),
-    ApiKey.CREATE_TOPICS: Versions(2, 7, 5),
-    ApiKey.DELETE_TOPICS: Versions(1, 6, 4),
-    ApiKey.DELETE_RECORDS: Versions(0, 2, 2),
-    ApiKey.INIT_PRODUCER_ID: Versions(0, 5, 2),
-    ApiKey.OFFSET_FOR_LEADER_EPOCH: Versions(2, 4, 4),
-    ApiKey.ADD_PARTITIONS_TO_TXN: Versions(0, 3, 3),
-    ApiKey.ADD_OFFSETS_TO_TXN: Versions(0, 4, 3),
-    ApiKey.END_TXN: Versions(0, 5, 3),
-    ApiKey.WRITE_TXN_MARKERS: Versions(1, 2, 1),
-    ApiKey.TXN_OFFSET_COMMIT: Versions(0, 5, 3),
-    ApiKey.DESCRIBE_ACLS: Versions(1, 3, 2),
-    ApiKey.CREATE_ACLS: Versions(1, 3, 2),
-    ApiKey.DELETE_ACLS: Versions(1, 3, 2),
-    ApiKey.DESCRIBE_CONFIGS: Versions(1, 4, 4),
-    ApiKey.ALTER_CONFIGS: Versions(0, 2, 2),
-    ApiKey.ALTER_REPLICA_LOG_DIRS: Versions(1, 2, 2),
-    ApiKey.DESCRIBE_LOG_DIRS: Versions(1, 4, 2),
-    ApiKey.SASL_AUTHENTICATE: Versions(0, 2, 2),
-    ApiKey.CREATE_PARTITIONS: Versions(0, 3, 2),
-    ApiKey.DELETE_GROUPS: Versions(0, 2, 2),
-    ApiKey.ELECT_LEADERS: Versions(0, 2, 2),
-    ApiKey.INCREMENTAL_ALTER_CONFIGS: Versions(0, 1, 1),
-    ApiKey.ALTER_PARTITION_REASSIGNMENTS: Versions(0, 1, 0),
-    ApiKey.LIST_PARTITION_REASSIGNMENTS: Versions(0, 0, 0),
-    ApiKey.OFFSET_DELETE: Versions(0, 0, 1),
-    ApiKey.DESCRIBE_CLIENT_QUOTAS: Versions(0, 1, 1),
-    ApiKey.ALTER_CLIENT_QUOTAS: Versions(0, 1, 1),
-    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: Versions(0, 0, 0),
-    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: Versions(0, 0, 0),
-    ApiKey.DESCRIBE_QUORUM: Versions(0, 2, 0),
-    ApiKey.DESCRIBE_CLUSTER: Versions(0, 2, 0),
-    ApiKey.DESCRIBE_PRODUCERS: Versions(0, 0, 0),
-    ApiKey.DESCRIBE_TRANSACTIONS: Versions(0, 0, 0),
-    ApiKey.LIST_TRANSACTIONS: Versions(0, 2, 0),
-    ApiKey.CONSUMER_GROUP_HEARTBEAT: Versions(0, 1, 0),
-    ApiKey.CONSUMER_GROUP_DESCRIBE: Versions(0, 1, 0),
-    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: Versions(0, 0, 0),
-    ApiKey.PUSH_TELEMETRY: Versions(0, 0, 0),
-    ApiKey.LIST_CONFIG_RESOURCES: Versions(0, 1, 0),
-    ApiKey.DESCRIBE_TOPIC_PARTITIONS: Versions(0, 0, 0),
-    ApiKey.SHARE_GROUP_HEARTBEAT: Versions(1, 1, 0),
-    ApiKey.SHARE_GROUP_DESCRIBE: Versions(1, 1, 0),
-    ApiKey.SHARE_FETCH: Versions(1, 2, 0),
-    ApiKey.SHARE_ACKNOWLEDGE: Versions(1, 2, 0),
-    ApiKey.STREAMS_GROUP_HEARTBEAT: Versions(0, 0, 0),
-    ApiKey.STREAMS_GROUP_DESCRIBE: Versions(0, 0, 0),
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: Versions(0, 1, 0),
-    ApiKey.ALTER_SHARE_GROUP_OFFSETS: Versions(0, 0, 0),
-    ApiKey.DELETE_SHARE_GROUP_OFFSETS: Versions(0, 0, 0),
+SUPPORTED_VERSIONS: dict[ApiKey, VersionRange] = {
+    ApiKey.PRODUCE: VersionRange(3, 12, 9),
+    ApiKey.FETCH: VersionRange(4, 17, 12),
+    ApiKey.LIST_OFFSETS: VersionRange(1, 10, 6),
+    ApiKey.METADATA: VersionRange(0, 13, 9),
+    ApiKey.OFFSET_COMMIT: VersionRange(2, 10, 8),
+    ApiKey.OFFSET_FETCH: VersionRange(1, 10, 6),
+    ApiKey.FIND_COORDINATOR: VersionRange(0, 6, 3),
+    ApiKey.JOIN_GROUP: VersionRange(0, 9, 6),
+    ApiKey.HEARTBEAT: VersionRange(0, 4, 4),
+    ApiKey.LEAVE_GROUP: VersionRange(0, 5, 4),
+    ApiKey.SYNC_GROUP: VersionRange(0, 5, 4),
+    ApiKey.DESCRIBE_GROUPS: VersionRange(0, 6, 5),
+    ApiKey.LIST_GROUPS: VersionRange(0, 5, 3),
+    ApiKey.SASL_HANDSHAKE: VersionRange(0, 1, 2),
+    ApiKey.API_VERSIONS: VersionRange(0, 4, 3),
+    ApiKey.CREATE_TOPICS: VersionRange(2, 7, 5),
+    ApiKey.DELETE_TOPICS: VersionRange(1, 6, 4),
+    ApiKey.DELETE_RECORDS: VersionRange(0, 2, 2),
+    ApiKey.INIT_PRODUCER_ID: VersionRange(0, 5, 2),
+    ApiKey.OFFSET_FOR_LEADER_EPOCH: VersionRange(2, 4, 4),
+    ApiKey.ADD_PARTITIONS_TO_TXN: VersionRange(0, 3, 3),
+    ApiKey.ADD_OFFSETS_TO_TXN: VersionRange(0, 4, 3),
+    ApiKey.END_TXN: VersionRange(0, 5, 3),
+    ApiKey.WRITE_TXN_MARKERS: VersionRange(1, 2, 1),
+    ApiKey.TXN_OFFSET_COMMIT: VersionRange(0, 5, 3),
+    ApiKey.DESCRIBE_ACLS: VersionRange(1, 3, 2),
+    ApiKey.CREATE_ACLS: VersionRange(1, 3, 2),
+    ApiKey.DELETE_ACLS: VersionRange(1, 3, 2),
+    ApiKey.DESCRIBE_CONFIGS: VersionRange(1, 4, 4),
+    ApiKey.ALTER_CONFIGS: VersionRange(0, 2, 2),
+    ApiKey.ALTER_REPLICA_LOG_DIRS: VersionRange(1, 2, 2),
+    ApiKey.DESCRIBE_LOG_DIRS: VersionRange(1, 4, 2),
+    ApiKey.SASL_AUTHENTICATE: VersionRange(0, 2, 2),
+    ApiKey.CREATE_PARTITIONS: VersionRange(0, 3, 2),
+    ApiKey.DELETE_GROUPS: VersionRange(0, 2, 2),
+    ApiKey.ELECT_LEADERS: VersionRange(0, 2, 2),
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: VersionRange(0, 1, 1),
+    ApiKey.ALTER_PARTITION_REASSIGNMENTS: VersionRange(0, 1, 0),
+    ApiKey.LIST_PARTITION_REASSIGNMENTS: VersionRange(0, 0, 0),
+    ApiKey.OFFSET_DELETE: VersionRange(0, 0, 1),
+    ApiKey.DESCRIBE_CLIENT_QUOTAS: VersionRange(0, 1, 1),
+    ApiKey.ALTER_CLIENT_QUOTAS: VersionRange(0, 1, 1),
+    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: VersionRange(0, 0, 0),
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: VersionRange(0, 0, 0),
+    ApiKey.DESCRIBE_QUORUM: VersionRange(0, 2, 0),
+    ApiKey.DESCRIBE_CLUSTER: VersionRange(0, 2, 0),
+    ApiKey.DESCRIBE_PRODUCERS: VersionRange(0, 0, 0),
+    ApiKey.DESCRIBE_TRANSACTIONS: VersionRange(0, 0, 0),
+    ApiKey.LIST_TRANSACTIONS: VersionRange(0, 2, 0),
+    ApiKey.CONSUMER_GROUP_HEARTBEAT: VersionRange(0, 1, 0),
+    ApiKey.CONSUMER_GROUP_DESCRIBE: VersionRange(0, 1, 0),
+    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: VersionRange(0, 0, 0),
+    ApiKey.PUSH_TELEMETRY: VersionRange(0, 0, 0),
+    ApiKey.LIST_CONFIG_RESOURCES: VersionRange(0, 1, 0),
+    ApiKey.DESCRIBE_TOPIC_PARTITIONS: VersionRange(0, 0, 0),
+    ApiKey.SHARE_GROUP_HEARTBEAT: VersionRange(1, 1, 0),
+    ApiKey.SHARE_GROUP_DESCRIBE: VersionRange(1, 1, 0),
+    ApiKey.SHARE_FETCH: VersionRange(1, 2, 0),
+    ApiKey.SHARE_ACKNOWLEDGE: VersionRange(1, 2, 0),
+    ApiKey.STREAMS_GROUP_HEARTBEAT: VersionRange(0, 0, 0),
+    ApiKey.STREAMS_GROUP_DESCRIBE: VersionRange(0, 0, 0),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: VersionRange(0, 1, 0),
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: VersionRange(0, 0, 0),
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: VersionRange(0, 0, 0),
 }
 
 
@@ -223,7 +223,7 @@ JOINS_SINCE = {ApiKey.PRODUCE: 12, ApiKey.TXN_OFFSET_COMMIT: 5}
 
 def advertised(key: ApiKey, at_level_2: bool = True) -> tuple[int, int]:
     """Return the oldest and the newest version that ApiVersions names."""
-    served = SERVED[key]
+    served = SUPPORTED_VERSIONS[key]
     if key is not ApiKey.PRODUCE:
         return served.oldest, served.newest
     return PRODUCE_ADVERTISED_FROM, served.newest if at_level_2 else JOINS_SINCE[key] - 1
@@ -231,4 +231,4 @@ def advertised(key: ApiKey, at_level_2: bool = True) -> tuple[int, int]:
 
 def is_flexible(key: ApiKey, version: int) -> bool:
     """Return whether this version of a request and its response has compact lengths and tagged fields."""
-    return version >= SERVED[key].flexible
+    return version >= SUPPORTED_VERSIONS[key].flexible

@@ -5,23 +5,24 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ErrorResponse, MetadataResponse, Request, Response
+from ottla.protocol.metadata import MetadataResponse
+from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.raft.metadata.image import MetadataImage
 
 from ..api.dispatch import Api
-from ..config import is_loopback
 from ..control.queue_messages import SharePartitionKey
-from ..replication.replica import Refused
-from .caller import Caller
-from .late_ends import LateEnds
+from ..listener_addresses import is_loopback
+from .caller import KafkaClient
+from .late_ends import EndTxnFence
 from .share_sessions import ShareSessions
 
 ResponseT = TypeVar("ResponseT", bound=Response)
 
 
-class Address(NamedTuple):
+class AdvertisedAddress(NamedTuple):
     """A host and port that a client can connect to."""
 
     host: str
@@ -44,7 +45,7 @@ class BrokerView:
     ) -> None:
         self.api = api
         self.local = local
-        self.late_ends = LateEnds()
+        self.late_ends = EndTxnFence()
         self.share_sessions = ShareSessions()
         self._image = image
         self._quorum_leader = quorum_leader
@@ -59,13 +60,13 @@ class BrokerView:
         """The newest metadata image."""
         return self._image()
 
-    def leave_queues(self, caller: Caller) -> None:
+    def leave_queues(self, caller: KafkaClient) -> None:
         """End the share sessions of a connection that has closed."""
         for (group, member), session in self.share_sessions.drop(caller):
             self.api.queues.left([SharePartitionKey(group, *each) for each in session.partitions], member)
 
     async def ask(self, request: Request, answer: type[ResponseT], *, checked: bool = False) -> ResponseT:
-        """Send a request to the common request API and return the response. Raises Refused.
+        """Send a request to the common request API and return the response. Raises ApiError.
 
         ``checked`` first checks the limits of the request's fields, as the decoder of the HTTP streams does.
         """
@@ -73,16 +74,16 @@ class BrokerView:
             check_bounds(request)
         response, _ = await self.api.begin(request, memoryview(b""))
         if isinstance(response, ErrorResponse):
-            raise Refused(response.error, response.message)
+            raise ApiError(response.error, response.message)
         assert isinstance(response, answer)
         return response
 
-    def address(self, caller: Caller, broker_id: BrokerId) -> Address | None:
+    def address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:
         """Return the address at which this client reaches a broker, or None if it is fenced or has no such listener."""
         broker = self.image.brokers.get(broker_id)
         return None if broker is None or broker.fenced else self.registered_address(caller, broker_id)
 
-    def registered_address(self, caller: Caller, broker_id: BrokerId) -> Address | None:
+    def registered_address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:
         """Return the address of a broker, fenced or not, at the listener that this client uses.
 
         If the broker lacks this listener, the result is None, as in Kafka: the address of another listener is for other
@@ -92,9 +93,9 @@ class BrokerView:
         listener = None if broker is None else broker.listener(caller.listener)
         if broker is None or listener is None:
             return None
-        return Address(told_host(caller, self.local, broker_id, listener.host, broker.host), listener.port)
+        return AdvertisedAddress(told_host(caller, self.local, broker_id, listener.host, broker.host), listener.port)
 
-    def addresses(self, caller: Caller) -> dict[BrokerId, Address]:
+    def addresses(self, caller: KafkaClient) -> dict[BrokerId, AdvertisedAddress]:
         """Return the addresses of all reachable brokers, by broker id."""
         found = {broker_id: self.address(caller, broker_id) for broker_id in sorted(self.image.brokers)}
         return {broker_id: address for broker_id, address in found.items() if address is not None}
@@ -105,7 +106,7 @@ class BrokerView:
         return None if topic is None else topic.topic_id
 
 
-def told_host(caller: Caller, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
+def told_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
     """Return the host at which this client reaches the Kafka listener of a broker, fenced or not.
 
     ``advertised`` is "" if the listener has all addresses of its machine. The broker ``local`` is then found where this
@@ -117,7 +118,7 @@ def told_host(caller: Caller, local: BrokerId, broker_id: BrokerId, advertised: 
     return caller.local_host if broker_id == local or is_loopback(http_host) else http_host
 
 
-def told_controller(response: MetadataResponse, addresses: Mapping[BrokerId, Address]) -> int:
+def told_controller(response: MetadataResponse, addresses: Mapping[BrokerId, AdvertisedAddress]) -> int:
     """Return the broker that Kafka clients are told as controller.
 
     That is the quorum's leader if they can reach it. Otherwise it is this node or any other one, because every node
@@ -138,9 +139,9 @@ def check_bounds(request: Request) -> None:
     try:
         _decoder.decode(_encoder.encode(request))
     except msgspec.ValidationError as error:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"the request is invalid: {error}") from error
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the request is invalid: {error}") from error
 
 
-def failed(refused: Refused) -> tuple[ErrorCode, str | None]:
+def failed(refused: ApiError) -> tuple[ErrorCode, str | None]:
     """Return the error code and message of a refusal, as responses need them."""
     return refused.error, str(refused) or None

@@ -10,74 +10,76 @@ import msgspec
 
 from ottla.log.directory.ballast import restore_ballast
 from ottla.log.directory.directories import LogDirectories
-from ottla.log.directory.directory_identity import Owner
+from ottla.log.directory.directory_identity import DirectoryOwner
 from ottla.log.directory.manager import LogManager
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
+from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.features import REPLACED_LOGS_LEVEL
 from ottla.protocol.group_fields import AUDIT_TOPIC
-from ottla.protocol.records import CreateTopicRequest, DescribeNodeResponse
+from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.raft.controller.log_elections import LogEnd
-from ottla.raft.membership.forming import Formed
-from ottla.raft.membership.seal import Seal
+from ottla.raft.membership.forming import BootstrapResult
+from ottla.raft.membership.seal import DowngradeGuard
 from ottla.raft.metadata.commands import Body
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.levels import level_to_use
-from ottla.raft.metadata.results import Result
+from ottla.raft.metadata.results import CommandResult
 from ottla.raft.peers.handshake import PeerIdentity
-from ottla.wire.stream import Stream
+from ottla.wire.stream import WebSocketStream
 
 from ..api.backup.api import BackupApi
 from ..api.configs import ConfigsApi
 from ..api.dispatch import Api
 from ..api.groups import GroupsApi
-from ..api.levels import LevelsApi
+from ..api.levels import FeatureLevelsApi
 from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
 from ..api.partitions import PartitionsApi
-from ..api.producer_ids import ProducerIds
-from ..api.queues.new_queues import NewQueues
-from ..api.quorum_door import QuorumDoor
+from ..api.producer_ids import ProducerIdManager
+from ..api.queues.new_queues import QueueDefaults
+from ..api.quorum_door import ControllerClient
 from ..api.replica_limit import check_replica_limit
 from ..api.security.api import SecurityApi
 from ..api.security.changes import changes_of
 from ..api.topics import TopicsApi
-from ..concurrency.environment import Doors
-from ..config import Settings
-from ..control.asking import AskingLink
+from ..concurrency.environment import Environment
+from ..control.asking import RpcChannel
 from ..control.controller_channel import LinkLost
 from ..control.node_streams import ReplicaLink
-from ..control.transaction_messages import Answer, Ask, decode_answer, encode
+from ..control.transaction_messages import CoordinatorRequest, CoordinatorResponse, decode_answer, encode
 from ..coordinator.backup_hold import BackupHold
 from ..http.audit_writer import AuditWriter
 from ..http.internal import InternalStreams
 from ..http.kafka_metrics import KafkaMetrics
-from ..http.sdk_doors import Dial, Own, SdkDoors, Who
-from ..observability.kafka_names import Quorum
+from ..http.sdk_doors import Dial, LocalNode, Principal, SdkHandlers
+from ..observability.kafka_names import QuorumGauges
 from ..observability.log_level import LogLevel
 from ..observability.metrics import Metrics
-from ..observability.topic_traffic import BehindCount, History
+from ..observability.topic_traffic import MetricsHistory, UnderReplicatedCount
 from ..replication.damaged_replicas import DamagedReplicas
 from ..replication.directory_moves import DirectoryMoves
-from ..replication.isr_changes import IsrKeeper
+from ..replication.isr_changes import AlterPartitionManager
 from ..replication.log_ends import log_ends
 from ..replication.offline_replicas import OfflineReporter
-from ..replication.replica_fetcher import Fetchers, ReplicaFetcher
+from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ..replication.replica_manager import ReplicaManager
 from ..security.security_log import SecurityLog
-from ..storage.housekeeping import Housekeeper, HousekeepingSettings
+from ..settings import Settings
+from ..storage.housekeeping import LogCleaner, LogCleanerSettings
 from ..storage.removed_replicas import RemovedReplicas
 from ..storage.scrubber import Scrubber
 from .group_coordinator import make_coordinator
 from .group_metrics import make_group_metrics
-from .queue_parts import QueueParts
-from .quorum_parts import QuorumParts
-from .schema_parts import SchemaParts
-from .settling import Settling
-from .transaction_parts import TransactionParts
+from .queue_parts import ShareComponents
+from .quorum_parts import QuorumComponents
+from .schema_parts import SchemaComponents
+from .settling import IsrCatchUp
+from .transaction_parts import TransactionComponents
 
 if TYPE_CHECKING:
-    from ..http.rest.door import Surroundings
-    from ..http.rest.figures import ClusterFigures
+    from ..http.rest.door import NodeContext
+    from ..http.rest.figures import ClusterMetrics
 
 T = TypeVar("T")
 AUDIT_CONFIGS = {"retention.ms": str(30 * 86_400_000)}
@@ -85,7 +87,7 @@ CLIENT_PING_S = 5.0
 """As the SDK's clients do, a node pings another one that is silent for so long."""
 
 
-class Parts(QuorumParts):
+class Components(QuorumComponents):
     """All parts of a node: logs, replicas, groups, API and internal streams.
 
     Created when the node belongs to a cluster.
@@ -95,15 +97,15 @@ class Parts(QuorumParts):
         self,
         *,
         settings: Settings,
-        doors: Doors,
-        formed: Formed,
+        doors: Environment,
+        formed: BootstrapResult,
         local: PeerIdentity,
         port: int,
         secret: bytes | None,
         metrics: Metrics,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
         on_fatal: Callable[[BaseException], None],
-        seal: Seal,
+        seal: DowngradeGuard,
         security_log: SecurityLog,
     ) -> None:
         super().__init__(settings, doors, formed, local, secret, on_fatal, seal)
@@ -113,7 +115,7 @@ class Parts(QuorumParts):
         self.on_directory_failed: Callable[[], None] = lambda: None
         self.on_security: list[Callable[[], None]] = []  # called when users, ACLs, tokens or the mode have changed
         self._log_level = LogLevel(self.node_id, settings.log_level, doors.set_log_level)
-        self.settling = Settling(self.node_id)
+        self.settling = IsrCatchUp(self.node_id)
         self.logs = self._open_directories(formed)
         for directory in self.logs.managers:
             directory.time_syncs(metrics.partition_syncs.observe)
@@ -125,15 +127,15 @@ class Parts(QuorumParts):
         self.housekeeper = self._make_housekeeper()
         metrics.add_gauges(self.housekeeper)
         metrics.add_gauges(self.scrubber)
-        self.fetchers = Fetchers(self._make_fetcher)
+        self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)
         self.damaged_replicas = DamagedReplicas(self.manager, self.channel)
-        self.isr_keeper = IsrKeeper(self.manager, self.channel, doors.clock, self.wait_applied)
+        self.isr_keeper = AlterPartitionManager(self.manager, self.channel, doors.clock, self.wait_applied)
         self.api = self._make_api(metrics, describe)
         self.internal = self._make_internal(local, secret, metrics)
-        own = Own(self.node_id, formed.cluster_id, settings.advertised_address(port))
+        own = LocalNode(self.node_id, formed.cluster_id, settings.advertised_address(port))
         transaction_s_max = settings.transaction_max_timeout_ms / 1000
-        self.sdk_doors = SdkDoors(
+        self.sdk_doors = SdkHandlers(
             own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer, self.budgets.files.users_max
         )
         self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_doors)
@@ -142,10 +144,10 @@ class Parts(QuorumParts):
             self.manager, self.group_metrics, self._quorum_figures, self.sdk_doors, metrics.by_request
         )
         self.api.kafka_metrics = self.kafka_metrics.answer
-        self.history = self.api.history = History(
-            self.manager.traffic, metrics, BehindCount(lambda: self.manager.image), self.group_metrics.lag
+        self.history = self.api.history = MetricsHistory(
+            self.manager.traffic, metrics, UnderReplicatedCount(lambda: self.manager.image), self.group_metrics.lag
         )
-        self.schemas = SchemaParts(
+        self.schemas = SchemaComponents(
             self.manager,
             self.topics,
             self.transactions.confirm,
@@ -155,23 +157,25 @@ class Parts(QuorumParts):
         )
         self.api.schemas = self.schemas.answer
         self.sdk_doors.known_schema = self.schemas.known.get
-        self._figures: ClusterFigures | None = None
+        self._figures: ClusterMetrics | None = None
         self.sdk_doors.surroundings = partial(self._surroundings, formed.cluster_id)
         self._connect(on_fatal)
 
-    def _surroundings(self, cluster_id: str) -> "Surroundings":
-        from ..http.rest.door import Surroundings
-        from ..http.rest.figures import ClusterFigures
+    def _surroundings(self, cluster_id: str) -> "NodeContext":
+        from ..http.rest.door import NodeContext
+        from ..http.rest.figures import ClusterMetrics
 
         if self._figures is None:
-            self._figures = ClusterFigures(self.kafka_metrics.of_cluster, self._doors.clock)
-        return Surroundings(
+            self._figures = ClusterMetrics(self.kafka_metrics.of_cluster, self._doors.clock)
+        return NodeContext(
             cluster_id, lambda: self.manager.image, lambda: frozenset(dict(self.voters.items())), self._figures
         )
 
-    def _quorum_figures(self) -> tuple[Quorum, int]:
+    def _quorum_figures(self) -> tuple[QuorumGauges, int]:
         quorum = self.quorum
-        figures = Quorum(quorum.is_leader, quorum.leader_id, quorum.term, quorum.commit_index, quorum.applied_index)
+        figures = QuorumGauges(
+            quorum.is_leader, quorum.leader_id, quorum.term, quorum.commit_index, quorum.applied_index
+        )
         return figures, self.unclean_elections
 
     def _connect(self, on_fatal: Callable[[BaseException], None]) -> None:
@@ -183,13 +187,13 @@ class Parts(QuorumParts):
         self.manager.on_offline = self.offline_reporter.noticed
         self.manager.on_roles = self._roles_changed
 
-    def _open_directories(self, formed: Formed) -> LogDirectories:
+    def _open_directories(self, formed: BootstrapResult) -> LogDirectories:
         settings, doors = self._settings, self._doors
         return LogDirectories.open(
             doors.storage,
             Path(settings.data),
             settings.log_directories,
-            Owner(formed.cluster_id, formed.node_id),
+            DirectoryOwner(formed.cluster_id, formed.node_id),
             doors.clock,
             doors.chance,
             reserve_bytes=settings.disk_reserve_bytes,
@@ -198,7 +202,7 @@ class Parts(QuorumParts):
 
     def restore_ballast(self) -> None:
         """Write the ballast file again if it is missing and the disk has room. Blocks."""
-        if self.machine.image.feature_level >= 3:
+        if self.machine.image.feature_level >= REPLACED_LOGS_LEVEL:
             restore_ballast(self._doors.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
     def _make_manager(self) -> ReplicaManager:
@@ -222,18 +226,18 @@ class Parts(QuorumParts):
             interval_s=self._settings.log_scrub_interval_ms / 1000,
         )
 
-    def _make_housekeeper(self) -> Housekeeper:
+    def _make_housekeeper(self) -> LogCleaner:
         settings, doors = self._settings, self._doors
         cleaner_backoff_s = settings.log_cleaner_backoff_ms / 1000
         removed = RemovedReplicas(self.manager, self.logs, doors.clock, doors.run_for_logs, cleaner_backoff_s)
-        return Housekeeper(
+        return LogCleaner(
             logs=self.logs,
             storage=doors.storage,
             clock=doors.clock,
             chance=doors.chance,
             high_watermark=self.manager.high_watermark_of,
             run_blocking=doors.run_for_logs,
-            settings=HousekeepingSettings(
+            settings=LogCleanerSettings(
                 retention_check_s=settings.log_retention_check_interval_ms / 1000,
                 cleaner_backoff_s=cleaner_backoff_s,
                 dedupe_buffer_bytes=settings.log_cleaner_dedupe_buffer_size,
@@ -268,7 +272,7 @@ class Parts(QuorumParts):
 
     def _make_api(self, metrics: Metrics, describe: Callable[[], Awaitable[DescribeNodeResponse]]) -> Api:
         settings, quorum = self._settings, self.quorum
-        door = QuorumDoor(
+        door = ControllerClient(
             manager=self.manager,
             channel=self.channel,
             wait_applied=quorum.wait_applied,
@@ -292,7 +296,7 @@ class Parts(QuorumParts):
             barrier=self.channel.read_index,
             auto_create=settings.auto_create_topics_enable,
         )
-        producer_ids = ProducerIds(self.channel, settings.request_timeout_ms / 1000)
+        producer_ids = ProducerIdManager(self.channel, settings.request_timeout_ms / 1000)
         self._make_coordinators(door, topics, producer_ids, metrics)
         self._groups_api = self._make_groups_api(door, topics)
         levels = self._make_levels(door)
@@ -324,11 +328,11 @@ class Parts(QuorumParts):
         )
 
     def _make_coordinators(
-        self, door: QuorumDoor, topics: TopicsApi, producer_ids: ProducerIds, metrics: Metrics
+        self, door: ControllerClient, topics: TopicsApi, producer_ids: ProducerIdManager, metrics: Metrics
     ) -> None:
         """Create what coordinates queues, groups and transactions."""
         settings = self._settings
-        self.queues = QueueParts(
+        self.queues = ShareComponents(
             manager=self.manager,
             topics=topics,
             settings=settings,
@@ -344,7 +348,7 @@ class Parts(QuorumParts):
             self.manager, topics, settings, self._doors.chance, self.founder_count, self.queues.states
         )
         metrics.add_gauges(self.groups)
-        self.transactions = TransactionParts(
+        self.transactions = TransactionComponents(
             self.manager,
             self.groups,
             topics,
@@ -358,7 +362,7 @@ class Parts(QuorumParts):
         metrics.add_gauges(self.transactions.coordinator)
         self.transactions.api.answer_about_queues = self.queues.answer_broker
 
-    def _make_groups_api(self, door: QuorumDoor, topics: TopicsApi) -> GroupsApi:
+    def _make_groups_api(self, door: ControllerClient, topics: TopicsApi) -> GroupsApi:
         return GroupsApi(
             manager=self.manager,
             coordinator=self.groups,
@@ -366,7 +370,7 @@ class Parts(QuorumParts):
             wait_applied=self.quorum.wait_applied,
             join=self.transactions.api.join,
             create_topic=partial(topics.create, auto_created=True),
-            prepare_queue=NewQueues(self.manager, self.groups, door).prepare,
+            prepare_queue=QueueDefaults(self.manager, self.groups, door).prepare,
         )
 
     def _make_audit(self, topics: TopicsApi) -> AuditWriter:
@@ -378,7 +382,7 @@ class Parts(QuorumParts):
             producer=lambda: self.sdk_doors.producer(),
         )
 
-    def _make_security(self, door: QuorumDoor) -> SecurityApi:
+    def _make_security(self, door: ControllerClient) -> SecurityApi:
         return SecurityApi(
             manager=self.manager,
             door=door,
@@ -395,13 +399,13 @@ class Parts(QuorumParts):
         asked = (self._doors.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
         return [problem for problem in await asyncio.gather(*asked) if problem]
 
-    def _changed(self, body: Body, result: Result, before: MetadataImage) -> None:
+    def _changed(self, body: Body, result: CommandResult, before: MetadataImage) -> None:
         """Note a change of the metadata that this node has sent to the quorum."""
         for change in changes_of(body, result, before):
             self._security_log.audit.changed(*change)
 
-    def _make_levels(self, door: QuorumDoor) -> LevelsApi:
-        return LevelsApi(
+    def _make_levels(self, door: ControllerClient) -> FeatureLevelsApi:
+        return FeatureLevelsApi(
             manager=self.manager,
             door=door,
             controller=self.controller,
@@ -411,17 +415,17 @@ class Parts(QuorumParts):
             run_blocking=self._doors.run_for_logs,
         )
 
-    async def _dial_transactions(self, broker_id: BrokerId) -> AskingLink[Ask, Answer]:
+    async def _dial_transactions(self, broker_id: BrokerId) -> RpcChannel[CoordinatorRequest, CoordinatorResponse]:
         broker = self.manager.image.brokers.get(broker_id)
         if broker is None:
             raise LinkLost(f"there is no node {broker_id}")
         stream = await self._dialer.dial(broker.host, broker.port, broker_id, "transaction")
-        return AskingLink(stream, encode, decode_answer, f"node {broker_id}")
+        return RpcChannel(stream, encode, decode_answer, f"node {broker_id}")
 
-    def _client_dialer(self, who: Who) -> Dial:
+    def _client_dialer(self, who: Principal) -> Dial:
         """Return how this node's SDK connects to nodes when it sends requests for ``who``."""
 
-        async def dial(address: Address) -> Stream | None:
+        async def dial(address: Address) -> WebSocketStream | None:
             if level_to_use(self.manager.image) < 2:
                 return None  # older releases do not know such streams, and check nothing
             try:

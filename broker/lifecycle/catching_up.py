@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Callable
 
-from .assembly import Parts
+from .assembly import Components
 from .shutdown import NO_QUORUM_S
 
 
-async def catch_up(parts: Parts, tell: Callable[[str], None]) -> None:
+async def catch_up(parts: Components, tell: Callable[[str], None]) -> None:
     """Apply all metadata that was committed at the start, since it says which logs belong to this node.
 
     If this takes long, ``tell`` gets the reason, and again when it changes.
@@ -19,7 +19,7 @@ async def catch_up(parts: Parts, tell: Callable[[str], None]) -> None:
         reporting.cancel()
 
 
-async def _report(parts: Parts, tell: Callable[[str], None]) -> None:
+async def _report(parts: Components, tell: Callable[[str], None]) -> None:
     told = ""
     while True:
         await asyncio.sleep(NO_QUORUM_S)
@@ -28,6 +28,6 @@ async def _report(parts: Parts, tell: Callable[[str], None]) -> None:
             tell(now)
 
 
-def _without_quorum(parts: Parts) -> str:
+def _without_quorum(parts: Components) -> str:
     others = [f"{voter.host}:{voter.port}" for number, voter in parts.voters.items() if number != parts.node_id]
     return f"OTTLA-NO-QUORUM: waiting for a majority of the voters; the others are {', '.join(others)}"

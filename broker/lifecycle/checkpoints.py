@@ -6,21 +6,21 @@ import structlog
 
 from ottla.log.environment.run_blocking import RunBlocking
 
-from .assembly import Parts
+from .assembly import Components
 
 log = structlog.get_logger(__name__)
 
 CHECKPOINT_INTERVAL_S = 5.0
 
 
-async def checkpoint_forever(parts: Parts, run_blocking: RunBlocking) -> None:
+async def checkpoint_forever(parts: Components, run_blocking: RunBlocking) -> None:
     """Write the checkpoints periodically, until cancelled."""
     while True:
         await asyncio.sleep(CHECKPOINT_INTERVAL_S)
         await checkpoint(parts, run_blocking)
 
 
-async def checkpoint(parts: Parts, run_blocking: RunBlocking) -> None:
+async def checkpoint(parts: Components, run_blocking: RunBlocking) -> None:
     """Write the high watermarks and log start offsets of all replicas. An OSError is only logged."""
     marks = await parts.manager.high_watermarks()
 

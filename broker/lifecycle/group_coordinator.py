@@ -1,16 +1,16 @@
 """Creates a broker's group coordinator from its settings."""
 
-from ottla.log.environment.chance import Chance
-from ottla.protocol.records import CreateTopicRequest
+from ottla.log.environment.chance import RandomSource
+from ottla.protocol.admin import CreateTopicRequest
 from ottla.raft.metadata.placement import count_machines
 
 from ..api.topics import TopicsApi
-from ..config import Settings
 from ..group.coordinator import GroupCoordinator
-from ..group.internal_topic import CONFIGS, INTERNAL_TOPIC
+from ..group.internal_topic import INTERNAL_TOPIC, OFFSETS_TOPIC_CONFIGS
 from ..group.outcome import GroupLimits
-from ..queue.share_states import ShareStates
+from ..queue.share_states import Persister
 from ..replication.replica_manager import ReplicaManager
+from ..settings import Settings
 
 REPLICATION_FACTOR = 3
 
@@ -19,9 +19,9 @@ def make_coordinator(
     manager: ReplicaManager,
     topics: TopicsApi,
     settings: Settings,
-    chance: Chance,
+    chance: RandomSource,
     voters: int,
-    share_states: ShareStates,
+    share_states: Persister,
 ) -> GroupCoordinator:
     """Create the group coordinator.
 
@@ -33,7 +33,7 @@ def make_coordinator(
         brokers = max(voters, count_machines(manager.image.brokers))
         factor = settings.offsets_topic_replication_factor or min(REPLICATION_FACTOR, brokers)
         partitions = settings.offsets_topic_num_partitions
-        await topics.create_internal(CreateTopicRequest(INTERNAL_TOPIC, partitions, factor, CONFIGS))
+        await topics.create_internal(CreateTopicRequest(INTERNAL_TOPIC, partitions, factor, OFFSETS_TOPIC_CONFIGS))
 
     return GroupCoordinator(
         manager=manager,

@@ -2,23 +2,23 @@
 
 from collections.abc import Mapping, Sequence
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
-from ottla.protocol.records import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
+from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
 
 from ..api.groups import GroupsApi
 from ..api.list_offsets import list_offsets
 from ..group.coordinator import GroupCoordinator
-from ..group.outcome import GroupRefused
-from ..http.group_lag import GroupFigures, figures_of
+from ..http.group_lag import GroupLagSample, figures_of
 from ..http.group_metrics import GROUPS_MAX, OFFSETS_MAX, GroupMetrics
-from ..http.sdk_doors import SdkDoors
+from ..http.sdk_doors import SdkHandlers
 from ..replication.replica_manager import ReplicaManager
 
 ASK_TIMEOUT_S = 3.0
 
 
 def make_group_metrics(
-    manager: ReplicaManager, groups: GroupsApi, coordinator: GroupCoordinator, sdk: SdkDoors
+    manager: ReplicaManager, groups: GroupsApi, coordinator: GroupCoordinator, sdk: SdkHandlers
 ) -> GroupMetrics:
     """Create the metrics. The SDK is only loaded if another node leads a partition that a group reads."""
 
@@ -28,10 +28,10 @@ def make_group_metrics(
         response = await sdk.ask(leader, request, ASK_TIMEOUT_S)
         return response.partitions if isinstance(response, ListOffsetsResponse) else ()
 
-    async def measure() -> Mapping[str, GroupFigures] | None:
+    async def measure() -> Mapping[str, GroupLagSample] | None:
         try:
             found = await groups.progress(GROUPS_MAX, OFFSETS_MAX)
-        except GroupRefused:  # another node may be the coordinator
+        except ApiError:  # another node may be the coordinator
             return None
         return await figures_of(found, manager.image, ask)
 

@@ -7,16 +7,16 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ottla.log.environment.clock import Clock
-from ottla.protocol.records import PlainClient, TlsDescription
-from ottla.raft.membership.identity import Identity
+from ottla.protocol.nodes import PlainClient, TlsDescription
+from ottla.raft.membership.identity import DirectoryIdentity
 from ottla.raft.metadata.security.state import Security
 
-from ..config import Settings
+from ..settings import Settings
 from ..tls.certificates import Certificates
 from ..tls.client_names import client_certificates
-from ..tls.contexts import NODE_URI, BadCertificate, Files
+from ..tls.contexts import NODE_URI, BadCertificate, CertificateFiles
 from ..tls.machine import names_of_this_machine
-from ..tls.sources import GivenFiles, OwnCertificate
+from ..tls.sources import ConfiguredFiles, OwnCertificate
 from .startup import exposed_files
 
 DIRECTORY = "tls"
@@ -36,11 +36,11 @@ class NodeCertificate:
         self._clients = client_certificates(settings.tls_client_auth, settings.ssl_principal_mapping_rules)
         if settings.tls_cert is not None:
             key, ca = (None if name is None else Path(name) for name in (settings.tls_key, settings.tls_ca))
-            certificates.source = GivenFiles(Files(Path(settings.tls_cert), key, ca), self._clients)
+            certificates.source = ConfiguredFiles(CertificateFiles(Path(settings.tls_cert), key, ca), self._clients)
         elif secret is None:
             certificates.problem = "the nodes have no secret, from which they would derive a CA"
 
-    async def begin(self, identity: Identity, security: Security) -> None:
+    async def begin(self, identity: DirectoryIdentity, security: Security) -> None:
         """Answer TLS if the settings name a certificate, or if the mode is not ``open``.
 
         ``identity`` tells which node this is, if it is in a cluster. Raises BadCertificate if the files of the settings
@@ -64,7 +64,7 @@ class NodeCertificate:
         digest = now.server.certificate.hex()
         return replace(told, expires_ms=now.expires_ms, fingerprint=digest, names=now.names)
 
-    def belong(self, identity: Identity) -> None:
+    def belong(self, identity: DirectoryIdentity) -> None:
         """Let the cluster's own CA issue the certificates of this node, if the node is in a cluster."""
         cluster_id, node_id = identity.cluster_id, identity.node_id
         if cluster_id is None or node_id is None:

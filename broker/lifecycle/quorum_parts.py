@@ -17,22 +17,22 @@ from ottla.raft.consensus.applied_index import AppliedIndex
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.recovery import has_gone_back, takes_part
 from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.controller.controller import Controller, ControllerSettings
 from ottla.raft.controller.log_elections import LogEnd
-from ottla.raft.controller.quorum_keeper import Wish
-from ottla.raft.controller.quorum_seats import QuorumSeats
-from ottla.raft.controller.sessions import HeartbeatAnswer
-from ottla.raft.membership.copies import ObserverCopies
-from ottla.raft.membership.forming import Formed
+from ottla.raft.controller.quorum_keeper import VoterPolicy
+from ottla.raft.controller.quorum_seats import VoterManager
+from ottla.raft.controller.sessions import HeartbeatResult
+from ottla.raft.membership.copies import ObserverSnapshots
+from ottla.raft.membership.forming import BootstrapResult
 from ottla.raft.membership.identity import founders_of
 from ottla.raft.membership.known_voters import read_known_voters, save_known_voters
-from ottla.raft.membership.place import Place
+from ottla.raft.membership.place import LogPosition
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
 from ottla.raft.membership.removal import find_removal
-from ottla.raft.membership.seal import Seal
-from ottla.raft.membership.seat import Seat
-from ottla.raft.membership.tail_client import TailAsker
+from ottla.raft.membership.seal import DowngradeGuard
+from ottla.raft.membership.seat import QuorumRole
+from ottla.raft.membership.tail_client import TailClient
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.image import MetadataImage, empty_image
 from ottla.raft.metadata.image_codec import decode_image, image_pieces
@@ -40,11 +40,11 @@ from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
 
-from ..concurrency.environment import Doors
-from ..config import Settings
-from ..control.controller_channel import ControllerChannel, ControllerUnavailable, Link, LinkLost, LocalLink
+from ..concurrency.environment import Environment
+from ..control.controller_channel import ControllerChannel, ControllerLink, ControllerUnavailable, LinkLost, LocalLink
 from ..control.node_streams import ControlLink, Dialer
 from ..control.probe import probe
+from ..settings import Settings
 from .run_record import is_old_copy, note_old_copy
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ def _grown_topics(settings: Settings) -> frozenset[str]:
     return INTERNAL_TOPICS - chosen
 
 
-class QuorumParts(ABC):
+class QuorumComponents(ABC):
     """The parts of a node that maintain the cluster's metadata.
 
     Each new image is passed to ``_take`` when it is applied.
@@ -77,12 +77,12 @@ class QuorumParts(ABC):
     def __init__(
         self,
         settings: Settings,
-        doors: Doors,
-        formed: Formed,
+        doors: Environment,
+        formed: BootstrapResult,
         local: PeerIdentity,
         secret: bytes | None,
         on_fatal: Callable[[BaseException], None],
-        seal: Seal,
+        seal: DowngradeGuard,
     ) -> None:
         self.seal = seal
         self.refused: Callable[[], None] = lambda: None  # called when a voter follows another generation of the quorum
@@ -105,7 +105,7 @@ class QuorumParts(ABC):
         known = self.known_voters or VoterRecord(0, founders_of(formed.voters))
         self._was_old_copy = is_old_copy(doors.storage, Path(settings.data))
         self._is_registered = False
-        self.quorum = Seat(
+        self.quorum = QuorumRole(
             self.node_id,
             doors.clock,
             votes=takes_part(self._raft, doors.storage, is_founder=formed.is_founder),
@@ -118,7 +118,7 @@ class QuorumParts(ABC):
             changed=self._remember_voters,
             on_fatal=on_fatal,
         )
-        self.copies = ObserverCopies(
+        self.copies = ObserverSnapshots(
             directory=self._raft,
             storage=doors.storage,
             cluster_id=formed.name,
@@ -126,7 +126,7 @@ class QuorumParts(ABC):
             capture=self._capture,
             run_blocking=doors.run_for_raft,
         )
-        self._asker = TailAsker(doors.session, secret, formed.name, doors.chance)
+        self._asker = TailClient(doors.session, secret, formed.name, doors.chance)
         self.controller = self._make_controller()
         frame_max = settings.frame_bytes_max + FRAME_ROOM
         self._dialer = Dialer(doors.session, local, secret, doors.chance, frame_max, self.cluster_level)
@@ -176,8 +176,8 @@ class QuorumParts(ABC):
     async def watch_seat(self) -> None:
         """Leave the quorum if it removed this node while it was away. Runs until cancelled."""
 
-        async def look(place: Place) -> VoterRecord | None:
-            members = [Endpoint(each.host, each.port) for each in self.machine.image.brokers.values()]
+        async def look(place: LogPosition) -> VoterRecord | None:
+            members = [VoterEndpoint(each.host, each.port) for each in self.machine.image.brokers.values()]
             return await find_removal(self._asker, [*place.voters.voters.values(), *members], place, self.node_id)
 
         await self.quorum.watch(look)
@@ -224,7 +224,7 @@ class QuorumParts(ABC):
         secret: bytes | None,
         on_fatal: Callable[[BaseException], None],
         applied: AppliedIndex,
-        place: Place | None,
+        place: LogPosition | None,
         contacts: VoterRecord | None,
     ) -> "MetadataObserver":
         from ottla.raft.membership.observer import MetadataObserver  # voters do not need it
@@ -262,7 +262,7 @@ class QuorumParts(ABC):
             ),
             probe=probe,
             voters=lambda: self.voters.keys(),
-            seats=QuorumSeats(self.quorum, Wish()),
+            seats=VoterManager(self.quorum, VoterPolicy()),
         )
 
     def _make_channel(self) -> ControllerChannel:
@@ -278,13 +278,13 @@ class QuorumParts(ABC):
             on_answer=self._answered,
         )
 
-    def _answered(self, answer: HeartbeatAnswer) -> None:
+    def _answered(self, answer: HeartbeatResult) -> None:
         """Do what the controller wants of this node."""
         self.quorum.wanted(answer.takes_part)
         if answer.wants_logs and (self._reporting is None or self._reporting.done()):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
 
-    async def _dial_controller(self, leader: int) -> Link:
+    async def _dial_controller(self, leader: int) -> ControllerLink:
         if self._logged_leader != (leader, self.quorum.term):
             self._logged_leader = leader, self.quorum.term
             log.info("quorum.leader", leader=leader, term=self.quorum.term)
@@ -293,7 +293,7 @@ class QuorumParts(ABC):
         voter = self._address_of(leader)
         return ControlLink(await self._dialer.dial(voter.host, voter.port, leader, "control"))
 
-    def _address_of(self, leader: int) -> Endpoint:
+    def _address_of(self, leader: int) -> VoterEndpoint:
         """Return a leader's address. A voter that lags may not have the record with its vote yet."""
         known = self.quorum.address_of(leader) or self.voters.get(leader)
         if known is not None:
@@ -301,7 +301,7 @@ class QuorumParts(ABC):
         broker = self.machine.image.brokers.get(BrokerId(leader))
         if broker is None:
             raise LinkLost(f"node {leader} leads the quorum, but its address is not known yet")
-        return Endpoint(broker.host, broker.port)
+        return VoterEndpoint(broker.host, broker.port)
 
     def _heard_of_commits(self) -> int:
         answer = self.channel.last_answer

@@ -8,36 +8,36 @@ import aiohttp
 import structlog
 from msgspec.structs import replace
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.protocol.addresses import Address
+from ottla.protocol.features import UNSAFE_RECOVERY_LEVEL
 from ottla.raft.consensus.snapshot import SnapshotDamaged
-from ottla.raft.consensus.voter_set import Endpoint
+from ottla.raft.consensus.voter_set import VoterEndpoint
 from ottla.raft.consensus.wal_format import WalDamaged
-from ottla.raft.membership.forming_desk import FormingDesk, url_of
-from ottla.raft.membership.generations import Recovered
-from ottla.raft.membership.rescue import MetadataHeir, Overtaken, begin_generation
+from ottla.raft.membership.forming_desk import BootstrapHandler, url_of
+from ottla.raft.membership.generations import RecoveredQuorum
+from ottla.raft.membership.rescue import GenerationSuperseded, RecoverableMetadata, begin_generation
 from ottla.raft.membership.survey import (
-    Begin,
-    NoAnswer,
+    BeginRecovery,
     RecoveryRefused,
     Survivor,
+    SurvivorUnreachable,
     ask_survivor,
     why_not_lost,
 )
 from ottla.raft.peers.handshake import PeerIdentity
 
-from ..concurrency.threads import Workers
-from .assembly import Parts
-from .startup import StartAgain
+from ..concurrency.threads import Executors
+from .assembly import Components
+from .startup import RestartRequired
 
 log = structlog.get_logger(__name__)
 
-LEVEL = 2
-"""Older releases would start on the directory and follow the old quorum."""
+
 TAG_BYTES = 4
 
 
-class QuorumRecovery:
+class UnsafeRecovery:
     """Describes this node's metadata, and makes it the only voter of a new quorum.
 
     ``restart`` is called when the node must start again. After a failed attempt it follows the old quorum as before.
@@ -45,13 +45,13 @@ class QuorumRecovery:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: Components,
         local: PeerIdentity,
-        desk: FormingDesk,
+        desk: BootstrapHandler,
         session: aiohttp.ClientSession,
-        workers: Workers,
-        chance: Chance,
-        restart: Callable[[StartAgain], None],
+        workers: Executors,
+        chance: RandomSource,
+        restart: Callable[[RestartRequired], None],
     ) -> None:
         self._parts = parts
         self._local = local
@@ -81,13 +81,15 @@ class QuorumRecovery:
             challenge=challenge,
         )
 
-    async def begin(self, begin: Begin) -> Survivor:
+    async def begin(self, begin: BeginRecovery) -> Survivor:
         """Begin a new quorum, and start this node again. Raises RecoveryRefused, which means that nothing changed."""
         parts, directory = self._parts, self._desk.directory
         if begin.cluster_id != directory.identity.cluster_id:
             raise RecoveryRefused(f"this is cluster {directory.identity.cluster_id}, not {begin.cluster_id}")
-        if parts.seal.level < LEVEL:
-            raise RecoveryRefused(f"this needs level {LEVEL}, but the cluster is at level {parts.seal.level}")
+        if parts.seal.level < UNSAFE_RECOVERY_LEVEL:
+            raise RecoveryRefused(
+                f"this needs level {UNSAFE_RECOVERY_LEVEL}, but the cluster is at level {parts.seal.level}"
+            )
         own = await self._check_loss()
         if self._is_over:
             raise RecoveryRefused("this node is starting again")
@@ -97,21 +99,21 @@ class QuorumRecovery:
             raise RecoveryRefused(f"the disk does not store the metadata: {problem}") from problem
         self._is_over = True
         await parts.quorum.stop()  # from here on this node gives no vote in the old quorum
-        endpoint = Endpoint(self._local.host, self._local.port, self._local.directory_id)
+        endpoint = VoterEndpoint(self._local.host, self._local.port, self._local.directory_id)
         try:
             recovered = await self._workers.run_for_raft(partial(self._convert, endpoint))
-        except (Overtaken, WalDamaged, SnapshotDamaged, ValueError, OSError) as problem:
+        except (GenerationSuperseded, WalDamaged, SnapshotDamaged, ValueError, OSError) as problem:
             log.error("quorum.recovery_failed", problem=str(problem))
-            self._restart(StartAgain(f"no new quorum began: {problem}", code="OTTLA-RECOVERY-FAILED"))
+            self._restart(RestartRequired(f"no new quorum began: {problem}", code="OTTLA-RECOVERY-FAILED"))
             raise RecoveryRefused(f"no new quorum began: {problem}") from problem
         log.warning("quorum.recovered", generation=str(recovered.generation), index=recovered.voters.index)
-        self._restart(StartAgain(f"this node begins generation {recovered.generation} of the quorum"))
+        self._restart(RestartRequired(f"this node begins generation {recovered.generation} of the quorum"))
         begins = {"generation": recovered.generation, "index": recovered.voters.index, "is_voter": True}
         return replace(own, voters={own.node_id: str(Address(endpoint.host, endpoint.port))}, **begins)
 
-    def _convert(self, endpoint: Endpoint) -> Recovered:
+    def _convert(self, endpoint: VoterEndpoint) -> RecoveredQuorum:
         directory, tag = self._desk.directory, self._chance.token_bytes(TAG_BYTES).hex()
-        heir = MetadataHeir(directory.identity.cluster_id or "", directory.identity.founded_level)
+        heir = RecoverableMetadata(directory.identity.cluster_id or "", directory.identity.founded_level)
         return begin_generation(directory, self._parts.generation, endpoint, heir, tag)
 
     async def _check_loss(self) -> Survivor:
@@ -128,5 +130,5 @@ class QuorumRecovery:
     async def _ask(self, address: str) -> Survivor | None:
         try:
             return await ask_survivor(self._session, url_of(address), self._desk.secret, self._chance)
-        except NoAnswer:
+        except SurvivorUnreachable:
             return None

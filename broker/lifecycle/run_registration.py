@@ -18,6 +18,7 @@ from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.admin import MAX_PLACES
+from ottla.protocol.features import REPLACED_LOGS_LEVEL
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
 from ottla.raft.metadata.commands import (
     MAX_DAMAGED,
@@ -32,9 +33,9 @@ from ottla.raft.metadata.levels import level_of, level_to_use
 from ottla.raft.metadata.results import PartitionsChanged, Refused, Registered
 from ottla.raft.peers.handshake import PeerIdentity
 
-from ..config import Settings
 from ..control.controller_channel import ControllerUnavailable
-from .assembly import Parts
+from ..settings import Settings
+from .assembly import Components
 from .run_record import RunRecord, power_was_lost, read_run_record, was_unclean, write_run_record
 from .startup import NodeStopped
 
@@ -48,7 +49,7 @@ class RunRegistration:
     """One run of a node. Call ``recover`` first, then ``register``, which sets ``broker_epoch``."""
 
     def __init__(
-        self, parts: Parts, local: PeerIdentity, settings: Settings, storage: Storage, run_blocking: RunBlocking
+        self, parts: Components, local: PeerIdentity, settings: Settings, storage: Storage, run_blocking: RunBlocking
     ) -> None:
         self._parts = parts
         self._local = local
@@ -114,7 +115,9 @@ class RunRegistration:
         parts.manager.activate(epoch)
 
     def _note_registration(self) -> None:
-        self._parts.logs.damage_reported(store_replacements=self._parts.machine.image.feature_level >= 3)
+        self._parts.logs.damage_reported(
+            store_replacements=self._parts.machine.image.feature_level >= REPLACED_LOGS_LEVEL
+        )
         self._parts.restore_ballast()
 
     def _returned_replicas(self) -> list[TopicIdPartition]:

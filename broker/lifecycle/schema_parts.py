@@ -8,27 +8,29 @@ import msgspec
 
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.model import BrokerId
+from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.features import SCHEMA_REGISTRY_LEVEL
 from ottla.protocol.group_fields import SCHEMA_TOPIC
-from ottla.protocol.records import CreateTopicRequest, Request, Response
+from ottla.protocol.records import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.placement import count_machines
 
 from ..api.topics import TopicsApi
 from ..replication.replica_manager import ReplicaManager
-from ..schemas.known_answers import KnownAnswers
+from ..schemas.known_answers import ResponseCache
 from .group_coordinator import REPLICATION_FACTOR
 
 if TYPE_CHECKING:
-    from ..schemas.registrar import Registrar
+    from ..schemas.registrar import SchemaCoordinator
 
 ASK_S = 8.0
 WAIT_S = 5.0
 """Requests wait so long for a node that leads the registry, for example while it reads the registry."""
 PAUSE_S = 0.05
-LEVEL = 2
 
-Ask = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
+
+ForwardRequest = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
 
 
 def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
@@ -41,7 +43,7 @@ def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
     return b"50004" in response.body or (b"50002" in response.body and request.method != "DELETE")
 
 
-class SchemaParts:
+class SchemaComponents:
     """The registry, and what it needs. ``confirm`` is that of the transaction coordinator."""
 
     def __init__(
@@ -49,7 +51,7 @@ class SchemaParts:
         manager: ReplicaManager,
         topics: TopicsApi,
         confirm: Callable[[], Awaitable[None]],
-        ask: Ask,
+        ask: ForwardRequest,
         run_blocking: RunBlocking,
         voters: int,
     ) -> None:
@@ -59,8 +61,8 @@ class SchemaParts:
         self._ask = ask
         self._run_blocking = run_blocking
         self._voters = voters
-        self._registrar: Registrar | None = None
-        self.known = KnownAnswers(manager.clock.monotonic)
+        self._registrar: SchemaCoordinator | None = None
+        self.known = ResponseCache(manager.clock.monotonic)
 
     async def answer(self, request: SchemasRequest) -> SchemasResponse:
         """Answer a request to the registry. Until a node leads it, this waits for a few seconds."""
@@ -71,7 +73,7 @@ class SchemaParts:
         return response
 
     async def _ask_leader(self, request: SchemasRequest) -> SchemasResponse:
-        if level_to_use(self._manager.image) < LEVEL:
+        if level_to_use(self._manager.image) < SCHEMA_REGISTRY_LEVEL:
             why = "the registry needs level 2: when all nodes run the new release, type: ottla upgrade finalize"
             return SchemasResponse(500, msgspec.json.encode({"error_code": 50004, "message": why}))
         if self._registrar is None:
@@ -84,10 +86,10 @@ class SchemaParts:
                 return response
             await asyncio.sleep(PAUSE_S)
 
-    def _make(self) -> "Registrar":
-        from ..schemas.registrar import Registrar
+    def _make(self) -> "SchemaCoordinator":
+        from ..schemas.registrar import SchemaCoordinator
 
-        return Registrar(self._manager, self._create_topic, self._confirm, self._pass_on, self._run_blocking)
+        return SchemaCoordinator(self._manager, self._create_topic, self._confirm, self._pass_on, self._run_blocking)
 
     async def _create_topic(self) -> None:
         from ..schemas.registrar import CONFIGS

@@ -8,17 +8,17 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import Storage
 from ottla.log.environment.turns import in_turns
 from ottla.log.model import BrokerId
-from ottla.protocol.records import DescribeNodeResponse, TlsDescription
+from ottla.protocol.nodes import DescribeNodeResponse, TlsDescription
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.peers.levels import KNOWN
 
-from ..observability.cluster_state import View
+from ..observability.cluster_state import ClusterView
 from ..replication.replica import Replica
-from .assembly import Parts
+from .assembly import Components
 
 
 @dataclass(slots=True)
-class Tally:
+class PartitionTotals:
     """Numbers that depend on each partition."""
 
     led: int = 0
@@ -28,12 +28,12 @@ class Tally:
     unstable_records: int = 0
 
 
-class SelfReport:
+class NodeReporter:
     """Reads a node's parts for reports. It changes nothing."""
 
     def __init__(
         self,
-        parts: Parts,
+        parts: Components,
         *,
         storage: Storage,
         clock: Clock,
@@ -48,11 +48,11 @@ class SelfReport:
         self._path = path
         self._version = version
         self._started_s = clock.monotonic()
-        self._tally = Tally()
+        self._tally = PartitionTotals()
 
     async def renew(self) -> None:
         """Count again what ``gauges`` yields, without blocking the node if it has thousands of partitions."""
-        manager, tally = self._parts.manager, Tally()
+        manager, tally = self._parts.manager, PartitionTotals()
         async for replicas in in_turns(manager.replicas.values()):
             tally.led += sum(replica.leader is not None for replica in replicas)
             tally.under_replicated += sum(map(_under_replicated, replicas))
@@ -92,10 +92,10 @@ class SelfReport:
             files_problem=parts.budgets.files.problem(),
         )
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         """Return what this node knows of its cluster now."""
         parts = self._parts
-        return View(parts.manager.image, parts.voters.keys(), parts.quorum.leader_id is not None)
+        return ClusterView(parts.manager.image, parts.voters.keys(), parts.quorum.leader_id is not None)
 
     def directories(self) -> list[Path]:
         """Return the data directory, and the log directories that are in service."""

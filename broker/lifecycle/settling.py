@@ -12,7 +12,7 @@ from ottla.raft.metadata.image import Topic
 from ..replication.image_changes import changed_topics, replaced_topics
 
 
-class Settling:
+class IsrCatchUp:
     """The replicas that this node had when it became ready, without those that were in sync since then.
 
     A replica that falls behind later does not return to the list, nor do new replicas enter it.

@@ -15,7 +15,7 @@ from ottla.log.model import BrokerEpoch
 from ottla.raft.metadata.commands import DrainBroker
 
 from ..control.controller_channel import ControllerUnavailable
-from .assembly import Parts
+from .assembly import Components
 from .checkpoints import checkpoint
 
 log = structlog.get_logger(__name__)
@@ -28,13 +28,13 @@ NO_QUORUM_S = 2.0
 node can take them."""
 
 
-class Departure:
+class ControlledShutdown:
     """Drains and finishes a node.
 
     Call ``drain`` while it still serves clients, and ``finish`` after its connections closed.
     """
 
-    def __init__(self, parts: Parts, epoch: BrokerEpoch, clock: Clock, run_blocking: RunBlocking) -> None:
+    def __init__(self, parts: Components, epoch: BrokerEpoch, clock: Clock, run_blocking: RunBlocking) -> None:
         self._parts = parts
         self._epoch = epoch
         self._clock = clock

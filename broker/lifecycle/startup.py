@@ -9,15 +9,15 @@ from pathlib import Path
 import structlog
 
 from ottla.log.directory.ballast import release_ballast
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.protocol.errors import ConfigError, OttlaError
-from ottla.raft.membership.forming_desk import FormingDesk
-from ottla.raft.membership.identity import DataDirectory, IdentityRefused, open_directory
+from ottla.raft.membership.forming_desk import BootstrapHandler
+from ottla.raft.membership.identity import IdentityRefused, LockedDirectory, open_directory
 from ottla.raft.peers.secrets import ClusterSecret
 
-from ..config import Settings, setting_name
+from ..settings import Settings, setting_name
 
 log = structlog.get_logger(__name__)
 
@@ -32,7 +32,7 @@ class NodeStopped(OttlaError):
     code = "OTTLA-NODE-STOPPED"
 
 
-class StartAgain(NodeStopped):
+class RestartRequired(NodeStopped):
     """The node must end, and its process starts another one at once: the quorum was recovered."""
 
     code = "OTTLA-QUORUM-RECOVERED"
@@ -87,7 +87,7 @@ def check_secrets_are_hidden(settings: Settings, *, is_on: bool) -> None:
         log.warning("secret.readable", file=path, hint=hint)
 
 
-def lock_directory(stack: ExitStack, path: Path, storage: Storage, chance: Chance) -> DataDirectory:
+def lock_directory(stack: ExitStack, path: Path, storage: Storage, chance: RandomSource) -> LockedDirectory:
     """Open the data directory, locked for this process until ``stack`` is closed. Raises NodeStopped."""
     try:
         return stack.enter_context(open_directory(path, storage, chance))
@@ -107,10 +107,12 @@ def make_room(settings: Settings, storage: Storage) -> None:
         raise disk_refused(path, error) from error
 
 
-def make_desk(settings: Settings, directory: DataDirectory, secret: bytes | None, chance: Chance) -> FormingDesk:
+def make_desk(
+    settings: Settings, directory: LockedDirectory, secret: bytes | None, chance: RandomSource
+) -> BootstrapHandler:
     """Return the endpoint through which this node and the nodes in ``join`` form a cluster. Raises ConfigError."""
     join = [f"{host}:{port}" for host, port in settings.join_addresses]
     try:
-        return FormingDesk(directory, join, secret, chance)
+        return BootstrapHandler(directory, join, secret, chance)
     except ValueError as error:
         raise ConfigError(f"join: {error}.") from error

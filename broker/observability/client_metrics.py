@@ -20,7 +20,7 @@ LINES_MAX = 10_000
 _NO_LETTER = re.compile(r"[^a-zA-Z0-9_]")
 
 
-class Point(NamedTuple):
+class DataPoint(NamedTuple):
     """A number with its name and its attributes."""
 
     name: str
@@ -37,15 +37,15 @@ class Reporter(NamedTuple):
     principal: str
 
 
-class ClientMetrics:
+class ClientTelemetry:
     """The last report of each client."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._reports: dict[str, tuple[float, Reporter, list[Point]]] = {}  # the oldest first
+        self._reports: dict[str, tuple[float, Reporter, list[DataPoint]]] = {}  # the oldest first
         self._count = 0
 
-    def put(self, reporter: Reporter, points: list[Point]) -> None:
+    def put(self, reporter: Reporter, points: list[DataPoint]) -> None:
         """Keep a report instead of the client's last one."""
         self.forget(reporter.instance)
         self._reports[reporter.instance] = self._now_s(), reporter, points
@@ -58,7 +58,7 @@ class ClientMetrics:
         _, _, points = self._reports.pop(instance, (0.0, None, []))
         self._count -= len(points)
 
-    def _present(self) -> Iterator[tuple[float, Reporter, list[Point]]]:
+    def _present(self) -> Iterator[tuple[float, Reporter, list[DataPoint]]]:
         """Yield the reports that are not too old, with their age."""
         now_s = self._now_s()
         for instance, (at_s, reporter, points) in list(self._reports.items()):

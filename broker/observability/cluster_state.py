@@ -12,7 +12,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.levels import NEWEST, level_to_use
 
 
-class View(NamedTuple):
+class ClusterView(NamedTuple):
     """What a node knows of its cluster. Unless it ``has_leader``, the image may be out of date."""
 
     image: MetadataImage
@@ -20,7 +20,7 @@ class View(NamedTuple):
     has_leader: bool
 
 
-def spare_voters(view: View) -> int:
+def spare_voters(view: ClusterView) -> int:
     """Return how many voters may still fail, as `ottla status` prints it. Without a leader, none may."""
     if not view.has_leader:
         return 0
@@ -28,10 +28,10 @@ def spare_voters(view: View) -> int:
     return max(0, active - (len(view.voters) // 2 + 1))
 
 
-class ClusterState:
+class ClusterCollector:
     """A collector for Prometheus. ``version`` is that of this node's release."""
 
-    def __init__(self, look: Callable[[], View], version: str) -> None:
+    def __init__(self, look: Callable[[], ClusterView], version: str) -> None:
         self._look = look
         self._version = version
 

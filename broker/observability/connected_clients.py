@@ -10,7 +10,7 @@ from ottla.protocol.clients import ConnectedClient, ListClientsResponse
 from ottla.raft.metadata.security.quotas import CONSUME, PRODUCE, REQUESTS
 from ottla.wire.traffic import traffic_of
 
-from ..quota.meter import Meter
+from ..quota.meter import QuotaManager
 
 
 class OpenConnection(NamedTuple):
@@ -31,7 +31,7 @@ class OpenConnection(NamedTuple):
 class ConnectedClients:
     """``ports`` return the open connections of each listener."""
 
-    def __init__(self, meter: Meter, now_s: Callable[[], float]) -> None:
+    def __init__(self, meter: QuotaManager, now_s: Callable[[], float]) -> None:
         self._meter = meter
         self._now_s = now_s
         self.ports: list[Callable[[], Iterable[OpenConnection]]] = []

@@ -9,7 +9,7 @@ from prometheus_client.core import HistogramMetricFamily
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
-class Seconds:
+class LatencyHistogram:
     """Counts durations. ``buckets`` has one count for each bound of BUCKETS_S, and one for longer durations."""
 
     __slots__ = ("buckets", "sum_s")

@@ -15,7 +15,7 @@ from ottla.raft.metadata.image import Broker, MetadataImage, Partition, Topic
 
 from .histogram import quantile_s
 from .request_metrics import RequestMetrics
-from .topic_traffic import Traffic
+from .topic_traffic import TopicStats
 
 SERIES_MAX = 200_000
 """Further lines are left out, and counted."""
@@ -86,7 +86,7 @@ FAMILIES: Mapping[str, tuple[str, str]] = {
     f"{_REQUESTS}_errors_total": (COUNTER, "Errors in responses"),
     "ottla_series_dropped": (GAUGE, "Lines that were too many for this page"),
 }
-_TRAFFIC: Mapping[str, Callable[[Traffic], int]] = {
+_TRAFFIC: Mapping[str, Callable[[TopicStats], int]] = {
     "kafka_server_brokertopicmetrics_bytesin_total": lambda traffic: traffic.bytes_in,
     "kafka_server_brokertopicmetrics_bytesout_total": lambda traffic: traffic.bytes_out,
     "kafka_server_brokertopicmetrics_messagesin_total": lambda traffic: traffic.messages_in,
@@ -98,7 +98,7 @@ _TRAFFIC: Mapping[str, Callable[[Traffic], int]] = {
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
 
 
-class Quorum(NamedTuple):
+class QuorumGauges(NamedTuple):
     """The metadata quorum, as this node knows it."""
 
     is_leader: bool
@@ -113,7 +113,7 @@ class Quorum(NamedTuple):
         return "leader" if self.is_leader else "follower" if self.leader is not None else "candidate"
 
 
-class LogFigures(NamedTuple):
+class LogOffsetGauges(NamedTuple):
     """A replica's first offset, and its high watermark."""
 
     start: int
@@ -140,7 +140,7 @@ class GroupOffsets(Protocol):
         """The lag of each topic whose partitions all have a known one."""
 
 
-class Partitions(NamedTuple):
+class PartitionGauges(NamedTuple):
     """The number of partitions that the node leads, and of those that lack a replica."""
 
     led: int
@@ -151,7 +151,7 @@ Steps = Generator[None, None, None]
 """Adds lines a few at a time, so that its caller can let others run in between."""
 
 
-class Page:
+class MetricsPage:
     """Lines for Prometheus by family, in the order of FAMILIES."""
 
     def __init__(self) -> None:
@@ -204,13 +204,13 @@ class Page:
 
 
 def add_partitions(
-    page: Page,
+    page: MetricsPage,
     image: MetadataImage,
     local: BrokerId,
-    logs: Callable[[str, int], LogFigures | None],
+    logs: Callable[[str, int], LogOffsetGauges | None],
     *,
     leads_quorum: bool,
-) -> Generator[None, None, Partitions]:
+) -> Generator[None, None, PartitionGauges]:
     """Add the partitions that this node leads. The quorum's leader adds those that nobody leads."""
     led = behind = 0
     for topic in image.topics.values():
@@ -225,10 +225,12 @@ def add_partitions(
             if number == 0:
                 page.add("kafka_topic_partitions", len(topic.partitions), topic=topic.name)
             _add_partition(page, topic, number, state, min(minimum, len(state.replicas)), logs(topic.name, number))
-    return Partitions(led, behind)
+    return PartitionGauges(led, behind)
 
 
-def add_sums(page: Page, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, Traffic]) -> Steps:
+def add_sums(
+    page: MetricsPage, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, TopicStats]
+) -> Steps:
     """Add the sums of a node by topic. ``logs`` has the size of its replicas, and the ends and starts of those led."""
     for topic, (size, end, start) in logs.items():
         yield
@@ -250,7 +252,7 @@ def add_sums(page: Page, node: str, logs: Mapping[str, Sequence[int]], traffic: 
 
 
 def _add_partition(
-    page: Page, topic: Topic, number: int, state: Partition, minimum: int, found: LogFigures | None
+    page: MetricsPage, topic: Topic, number: int, state: Partition, minimum: int, found: LogOffsetGauges | None
 ) -> None:
     replicas, in_sync = len(state.replicas), len(state.isr)
     values = {
@@ -269,7 +271,7 @@ def _add_partition(
     page.add_lines(f'topic="{topic.name}",partition="{number}"', values)  # a topic's name has no character to escape
 
 
-def add_groups(page: Page, groups: Mapping[str, GroupOffsets]) -> Steps:
+def add_groups(page: MetricsPage, groups: Mapping[str, GroupOffsets]) -> Steps:
     """Add groups with their offsets and lag. A topic with an unknown lag has no sum."""
     for group, found in groups.items():
         yield
@@ -286,12 +288,12 @@ def add_groups(page: Page, groups: Mapping[str, GroupOffsets]) -> Steps:
 
 
 def add_node(
-    page: Page,
+    page: MetricsPage,
     image: MetadataImage,
     local: BrokerId,
-    quorum: Quorum,
-    partitions: Partitions,
-    traffic: Mapping[str, Traffic],
+    quorum: QuorumGauges,
+    partitions: PartitionGauges,
+    traffic: Mapping[str, TopicStats],
     logs: Iterable[tuple[str, int, int]],
 ) -> Steps:
     """Add what concerns this node: its replicas, its part of the quorum, and what clients write and read here.
@@ -329,7 +331,7 @@ class RequestLines:
         self._newer: dict[tuple[str, str], list[int]] = {}
         self._newer_s = metrics.now_s()
 
-    def add(self, page: Page, local: BrokerId) -> Steps:
+    def add(self, page: MetricsPage, local: BrokerId) -> Steps:
         """Add the lines of this node."""
         self._metrics.flush()
         buckets, errors = self._sums()
@@ -366,7 +368,7 @@ class RequestLines:
         return buckets, errors
 
 
-def add_disk(page: Page, local: BrokerId, io: str) -> None:
+def add_disk(page: MetricsPage, local: BrokerId, io: str) -> None:
     """Add what the process has read and written. ``io`` is the content of Linux's /proc/self/io."""
     counted = dict(line.split(": ") for line in io.splitlines())
     for name in ("read", "write"):
@@ -375,11 +377,11 @@ def add_disk(page: Page, local: BrokerId, io: str) -> None:
             page.add(f"kafka_server_kafkaserver_linux_disk_{name}_bytes", value, node=str(local))
 
 
-def _add_broker(page: Page, broker: Broker) -> None:
+def _add_broker(page: MetricsPage, broker: Broker) -> None:
     page.add("kafka_broker_info", 1, id=broker.broker_id, address=f"{broker.host}:{broker.port}")
 
 
-def add_cluster(page: Page, image: MetadataImage, unclean_elections: int) -> Steps:
+def add_cluster(page: MetricsPage, image: MetadataImage, unclean_elections: int) -> Steps:
     """Add what only the quorum's leader tells."""
     page.add("kafka_brokers", sum(not broker.fenced for broker in image.brokers.values()))
     leaderless = 0

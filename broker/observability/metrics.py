@@ -7,7 +7,7 @@ from typing import Protocol
 from prometheus_client import CollectorRegistry, Counter, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from .histogram import BUCKETS_S as BUCKETS_S, Seconds as Seconds
+from .histogram import BUCKETS_S as BUCKETS_S, LatencyHistogram as LatencyHistogram
 from .request_metrics import RequestMetrics
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -35,9 +35,9 @@ class Metrics:
         self.bytes_to_consumers = 0
         self.bytes_to_replicas = 0
         self._request_seconds = self.by_request.handled
-        self.quorum_syncs = Seconds()
-        self.partition_syncs = Seconds()
-        self.loop_lag = Seconds()
+        self.quorum_syncs = LatencyHistogram()
+        self.partition_syncs = LatencyHistogram()
+        self.loop_lag = LatencyHistogram()
         self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
         ProcessCollector(registry=self.registry)  # CPU, memory and open files, under their usual names for Prometheus
         self._sources: list[Gauges] = []
@@ -47,7 +47,7 @@ class Metrics:
         """Count a request of type ``api`` that was answered after ``seconds``."""
         taken = self._request_seconds.get(api)
         if taken is None:
-            taken = self._request_seconds[api] = Seconds()
+            taken = self._request_seconds[api] = LatencyHistogram()
         taken.observe(seconds)
 
     @property

@@ -7,12 +7,12 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.raft.consensus.wal import WriteAheadLog
 
-from .metrics import Seconds
+from .metrics import LatencyHistogram
 
 T = TypeVar("T")
 
 
-def timing_syncs(run_blocking: RunBlocking, clock: Clock, taken: Seconds) -> RunBlocking:
+def timing_syncs(run_blocking: RunBlocking, clock: Clock, taken: LatencyHistogram) -> RunBlocking:
     """Return ``run_blocking``, which also counts each sync of the quorum's log in ``taken``.
 
     The same thread writes snapshots. They take longer on a healthy disk, and are not counted.

@@ -15,7 +15,8 @@ import msgspec
 
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchResponse, ProduceResponse
+from ottla.protocol.fetch import FetchResponse
+from ottla.protocol.produce import ProduceResponse
 from ottla.protocol.schemas import SchemasResponse
 
 _NAMES: Mapping[int, str] = {
@@ -84,14 +85,14 @@ def _can_hold_error(annotation: Any) -> bool:
     return annotation is ErrorCode or any(map(_can_hold_error, get_args(annotation)))
 
 
-class Named(NamedTuple):
+class RequestResources(NamedTuple):
     """The topics and groups of a request, in its order."""
 
     topics: list[str]
     groups: list[str]
 
 
-def named_in(request: object, topic_name: Callable[[TopicId], str | None]) -> Named:
+def named_in(request: object, topic_name: Callable[[TopicId], str | None]) -> RequestResources:
     """Return what a decoded request of any protocol names. A string stands for a request with only this topic id."""
     topics: dict[str, None] = {}
     groups: dict[str, None] = {}
@@ -107,7 +108,7 @@ def named_in(request: object, topic_name: Callable[[TopicId], str | None]) -> Na
             topics[value] = None
         elif field in _GROUP_FIELDS:
             groups[value] = None
-    return Named([name for name in topics if name], list(groups))
+    return RequestResources([name for name in topics if name], list(groups))
 
 
 _TOPIC_FIELDS = frozenset(

@@ -1,6 +1,6 @@
 """Times each request of a client by phase, counts the errors in its response, and logs it if it was slow.
 
-This corresponds to Kafka's RequestChannel and RequestMetrics. A listener creates a ``Timing`` when it has read a whole
+This corresponds to Kafka's RequestChannel and RequestMetrics. A listener creates a ``RequestTiming`` when it has read a whole
 request, and finishes it when the socket has accepted the response. Handlers count nothing themselves, so a request
 that passes several handlers is counted once.
 
@@ -14,7 +14,7 @@ send      the response waits for earlier responses, and for the client to read i
 total     the sum of these four
 throttle  the delay that quotas impose. As in Kafka, it is no part of the total
 
-The fast paths stamp these times themselves. ``Timing.run`` measures a coroutine: its steps are local time, and the time
+The fast paths stamp these times themselves. ``RequestTiming.run`` measures a coroutine: its steps are local time, and the time
 between them is remote, unless ``waiting_as`` names another phase.
 """
 
@@ -33,7 +33,7 @@ from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, M
 
 from ottla.log.model import TopicId
 
-from .histogram import BUCKETS_S, Seconds
+from .histogram import BUCKETS_S, LatencyHistogram
 from .request_contents import error_name, named_in
 
 log = structlog.get_logger(__name__)
@@ -59,7 +59,7 @@ PENDING_MAX = 100
 """Requests of one type whose times are added to the histograms together."""
 
 
-class Client(Protocol):
+class RequestSender(Protocol):
     """The sender of a request. These are read only if the request is logged."""
 
     @property
@@ -88,7 +88,7 @@ class ApiMetrics:
         self.fast_queue_s = self.fast_local_s = self.fast_send_s = self.fast_total_s = 0.0
         self.pending: list[float] = []  # queue, local, send and total of each request
         self.room = PENDING_MAX  # further requests until the next flush
-        self.phases = {phase: Seconds() for phase in PHASES}
+        self.phases = {phase: LatencyHistogram() for phase in PHASES}
         self.errors = Counter[str]()
         self.slow = 0
 
@@ -108,13 +108,13 @@ class ApiMetrics:
 
     def _by_histogram(
         self, queue: list[float], local: list[float], send: list[float], total: list[float]
-    ) -> Iterator[tuple[Seconds, list[float]]]:
+    ) -> Iterator[tuple[LatencyHistogram, list[float]]]:
         handled = list(map(sub, map(sub, total, send), queue))
         remote = list(map(abs, map(sub, handled, local)))  # rounding may give less than 0
         for phase, durations_s in zip(PHASES, (queue, local, remote, send, total), strict=False):
             yield self.phases[phase], durations_s
         if self.api in ("produce", "fetch"):  # Api times the other requests for this histogram
-            yield self.owner.handled.setdefault(self.api, Seconds()), handled
+            yield self.owner.handled.setdefault(self.api, LatencyHistogram()), handled
 
     def count_errors(self, errors: Iterable[int | str]) -> None:
         """Count error codes or their names.
@@ -126,11 +126,11 @@ class ApiMetrics:
                 self.errors[error_name(error)] += count
 
 
-class Timing(msgspec.Struct):
+class RequestTiming(msgspec.Struct):
     """The times of one request. ``received_s`` and ``ready_s`` are readings of the clock; the others are durations."""
 
     metrics: ApiMetrics
-    client: Client | None
+    client: RequestSender | None
     received_s: float
     subject: object = None  # the decoded request, or a topic id; only the log of slow requests reads it
     queue_s: float = 0.0
@@ -205,10 +205,10 @@ class Timing(msgspec.Struct):
             metrics.owner.note_slow(self, (self.queue_s, self.local_s, remote_s, send_s, total_s, self.throttle_s))
 
 
-_current: ContextVar[Timing | None] = ContextVar("timing", default=None)
+_current: ContextVar[RequestTiming | None] = ContextVar("timing", default=None)
 
 
-def current_timing() -> Timing | None:
+def current_timing() -> RequestTiming | None:
     """Return the timing of the request whose handler runs, if there is one."""
     return _current.get()
 
@@ -256,7 +256,7 @@ class RequestMetrics:
         self.slow_s = slow_ms / 1000 if slow_ms else math.inf
         self.topic_name: Callable[[TopicId], str | None] = lambda topic_id: None  # set once the node has metadata
         self.apis: dict[tuple[str, str], ApiMetrics] = {}  # by protocol and api
-        self.handled: dict[str, Seconds] = {}  # local and remote time by api, over all protocols
+        self.handled: dict[str, LatencyHistogram] = {}  # local and remote time by api, over all protocols
         self.kafka = ProtocolMetrics(self, "kafka", lambda key: key.name.lower())
         self.sdk = ProtocolMetrics(self, "sdk", _tag_of)
         self.node = ProtocolMetrics(self, "node", _tag_of)  # what nodes send for HTTP clients, or for themselves
@@ -270,7 +270,7 @@ class RequestMetrics:
             self.apis[protocol, api] = ApiMetrics(self, protocol, api)
         return self.apis[protocol, api]
 
-    def note_slow(self, timing: Timing, phases_s: Sequence[float]) -> None:
+    def note_slow(self, timing: RequestTiming, phases_s: Sequence[float]) -> None:
         """Count a slow request, and log it unless too many were logged. The next line counts the suppressed ones."""
         metrics, client, now_s = timing.metrics, timing.client, self.now_s()
         metrics.slow += 1

@@ -15,7 +15,7 @@ TOKENS_MAX = 200
 """Only the tokens that expire next have a sample."""
 
 
-class RunningOut:
+class ExpiryCollector:
     """A collector for Prometheus.
 
     ``expires_ms`` returns the end of the node's certificate, or None if it has none. ``directories`` returns those to

@@ -8,7 +8,7 @@ import structlog
 
 from ottla.wire.port import Port, PortLimits
 
-from ..config import Settings
+from ..settings import Settings
 
 log = structlog.get_logger(__name__)
 

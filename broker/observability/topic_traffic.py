@@ -34,7 +34,7 @@ UNKNOWN = math.nan
 Growth = tuple[int, int, int]
 
 
-class Traffic:
+class TopicStats:
     """The counters of one topic since the broker started. Batches and reads are counted by partition.
 
     ``before`` has the bytes and messages that History has seen last.
@@ -62,7 +62,7 @@ class Traffic:
         self.before: Growth = (0, 0, 0)
 
 
-class BehindCount:
+class UnderReplicatedCount:
     """Counts the partitions that lack a replica, again only if the topics have changed."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
@@ -79,7 +79,7 @@ class BehindCount:
         return self._count
 
 
-class Rings:
+class RingBuffers:
     """Some series of equal length. ``weight`` says how much there is in them."""
 
     __slots__ = ("series", "weight")
@@ -94,7 +94,7 @@ OF_NODE = (*OF_TOPIC, "requests", "produce_p99_ms", "cpu", "under_replicated", "
 """The names of the series. The first four are rates a second, and ``cpu`` counts processor cores."""
 
 
-class History:
+class MetricsHistory:
     """The figures of the last 15 minutes. ``traffic`` has the counters of each topic.
 
     ``under_replicated`` and ``lag`` return the present figures, or None if nobody has asked for them lately.
@@ -102,7 +102,7 @@ class History:
 
     def __init__(
         self,
-        traffic: Mapping[str, Traffic],
+        traffic: Mapping[str, TopicStats],
         metrics: Metrics,
         under_replicated: Callable[[], int],
         lag: Callable[[], int | None],
@@ -111,8 +111,8 @@ class History:
         self._metrics = metrics
         self._under_replicated = under_replicated
         self._lag = lag
-        self._node = Rings(len(OF_NODE))
-        self._topics: dict[str, Rings] = {}
+        self._node = RingBuffers(len(OF_NODE))
+        self._topics: dict[str, RingBuffers] = {}
         self._next = 0  # the place of the next step, which has the oldest values
         self._requests, self._cpu_s = metrics.requests, time.process_time()
         self._produces = metrics.counts_of("produce")
@@ -166,7 +166,7 @@ class History:
                 if self._topics[quietest].weight >= newcomers[name]:
                     return
                 del self._topics[quietest]
-            self._topics[name] = Rings(len(OF_TOPIC), newcomers[name])
+            self._topics[name] = RingBuffers(len(OF_TOPIC), newcomers[name])
 
     def _of_node(self, seconds: float) -> tuple[float, ...]:
         requests, cpu_s, produces = self._metrics.requests, time.process_time(), self._metrics.counts_of("produce")

@@ -5,10 +5,10 @@ from collections.abc import Container
 
 from ottla.log.model import Offset
 
-from ..control.queue_messages import Kept
+from ..control.queue_messages import StoredState
 
 
-class FinishedJobs:
+class FinishedRanges:
     """Ranges of jobs that are done or dead. Neighbours of one kind are one range, however many jobs it has."""
 
     def __init__(self) -> None:
@@ -21,12 +21,12 @@ class FinishedJobs:
         """Return the number of jobs."""
         return self._count
 
-    def state_of(self, offset: Offset) -> Kept | None:
+    def state_of(self, offset: Offset) -> StoredState | None:
         """Return whether a job is done or dead, or None if it is neither."""
         at = bisect_right(self._firsts, offset) - 1
         if at < 0 or self._lasts[at] < offset:
             return None
-        return Kept.DEAD if self._dead[at] else Kept.DONE
+        return StoredState.DEAD if self._dead[at] else StoredState.DONE
 
     def end_of_range(self, offset: Offset) -> Offset:
         """Return the first offset behind a finished job that is not finished in the same way."""

@@ -11,7 +11,7 @@ from ottla.log.model import Offset
 
 
 @dataclass(slots=True, eq=False)
-class Run:
+class AcquiredRun:
     """``until_s`` is the end of the jobs' lock; None while the answer with them is on its way."""
 
     first: Offset
@@ -20,31 +20,31 @@ class Run:
     until_s: float | None = None
 
 
-class HeldRuns:
+class AcquiredRuns:
     """Runs that do not overlap, in the order of their offsets."""
 
     def __init__(self) -> None:
-        self._runs: list[Run] = []
+        self._runs: list[AcquiredRun] = []
 
-    def __iter__(self) -> Iterator[Run]:
+    def __iter__(self) -> Iterator[AcquiredRun]:
         return iter(self._runs)
 
-    def find(self, offset: Offset) -> Run | None:
+    def find(self, offset: Offset) -> AcquiredRun | None:
         """Return the run with this job, or None."""
         at = bisect_right(self._runs, offset, key=_first) - 1
         return self._runs[at] if at >= 0 and self._runs[at].last >= offset else None
 
-    def add(self, run: Run) -> None:
+    def add(self, run: AcquiredRun) -> None:
         """Add a run. It overlaps no other."""
         if not self._runs or self._runs[-1].last < run.first:
             self._runs.append(run)
         else:
             insort(self._runs, run, key=_first)
 
-    def cut(self, run: Run, first: Offset, last: Offset) -> None:
+    def cut(self, run: AcquiredRun, first: Offset, last: Offset) -> None:
         """Remove the jobs from ``first`` to ``last``, which are all of this run."""
         if first > run.first and last < run.last:
-            self.add(Run(Offset(last + 1), run.last, run.member, run.until_s))
+            self.add(AcquiredRun(Offset(last + 1), run.last, run.member, run.until_s))
             run.last = Offset(first - 1)
         elif first > run.first:
             run.last = Offset(first - 1)
@@ -64,5 +64,5 @@ class HeldRuns:
         return dropped
 
 
-def _first(run: Run) -> Offset:
+def _first(run: AcquiredRun) -> Offset:
     return run.first

@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 from ottla.log.model import Offset
 
-from ..control.queue_messages import JobRange
+from ..control.queue_messages import StateBatch
 
 
-class Stage(Enum):
+class RecordState(Enum):
     """The state of a job that is not finished."""
 
     AVAILABLE = "available"
@@ -17,7 +17,7 @@ class Stage(Enum):
     DYING = "dying"
 
 
-class Settled(Enum):
+class AcknowledgeType(Enum):
     """A worker's answer about a job that it has taken."""
 
     ACK = "ack"
@@ -28,7 +28,7 @@ class Settled(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class Job:
+class InFlightRecord:
     """A job with a state of its own. One that nobody has taken yet needs no object; see also ``held_runs``.
 
     ``until_s`` is the end of its lock; None while the answer with the job is on its way. ``expiries`` is the number
@@ -37,7 +37,7 @@ class Job:
 
     taking: int = 0
     uncounted: int = 0
-    stage: Stage = Stage.AVAILABLE
+    stage: RecordState = RecordState.AVAILABLE
     not_before_ms: int = 0
     until_s: float | None = None
     member: str = ""
@@ -50,7 +50,7 @@ class Job:
         return self.taking - self.uncounted
 
 
-class Taken(NamedTuple):
+class AcquiredRange(NamedTuple):
     """Neighbouring jobs that a worker gets, with the same number of takings. ``attempt`` begins at 1.
 
     ``together`` is the most jobs that the worker should have at once with one of these, or 0 for any number.
@@ -68,19 +68,19 @@ class Taken(NamedTuple):
         """The number of jobs."""
         return self.last - self.first + 1
 
-    def between(self, first: Offset, last: Offset) -> "Taken":
+    def between(self, first: Offset, last: Offset) -> "AcquiredRange":
         """Return these of the jobs."""
-        return Taken(first, last, *self[2:])
+        return AcquiredRange(first, last, *self[2:])
 
-    def continues(self, before: "Taken") -> bool:
+    def continues(self, before: "AcquiredRange") -> bool:
         """Return whether the jobs follow those of ``before`` and were taken as often."""
         return self.first == before.last + 1 and self[2:] == before[2:]
 
 
-class Change(NamedTuple):
+class StateUpdate(NamedTuple):
     """A write for the keeper. A repeated one has the same number."""
 
     number: int
     start: Offset
-    jobs: tuple[JobRange, ...]
+    jobs: tuple[StateBatch, ...]
     finished: int

@@ -19,10 +19,10 @@ from math import inf
 
 from ottla.log.model import Offset
 
-from ..control.queue_messages import JobRange, Kept, StateResult
-from .held_runs import Run
-from .job import Job, Settled, Stage, Taken
-from .job_states import GRACE_S as GRACE_S, JobStates
+from ..control.queue_messages import StateBatch, StateResult, StoredState
+from .held_runs import AcquiredRun
+from .job import AcknowledgeType, AcquiredRange, InFlightRecord, RecordState
+from .job_states import GRACE_S as GRACE_S, InFlightStates
 from .limits import ShareLimits
 
 DELAYED_MAX = 20_000
@@ -33,7 +33,7 @@ TOGETHER_MAX = 500
 """Jobs that a careful worker gets together after some failures. The number halves with each further attempt."""
 
 
-class Jobs(JobStates):
+class InFlightRecords(InFlightStates):
     """The jobs of a partition, with a method for each event."""
 
     # --- the stored state --------------------------------------------------------------------------------------------
@@ -46,26 +46,26 @@ class Jobs(JobStates):
         self.number = stored.number
         for jobs in stored.jobs:
             if cut is not None and jobs.last >= cut:
-                self._also_changed.append(JobRange(max(jobs.first, cut), jobs.last, Kept.AVAILABLE, 0))
+                self._also_changed.append(StateBatch(max(jobs.first, cut), jobs.last, StoredState.AVAILABLE, 0))
                 if jobs.first >= cut:
                     continue
                 jobs = jobs.between(jobs.first, Offset(cut - 1))
             self._loaded_end = Offset(jobs.last + 1)
-            if jobs.state in (Kept.DONE, Kept.DEAD):
-                self._finished.add(jobs.first, jobs.last, is_dead=jobs.state is Kept.DEAD)
+            if jobs.state in (StoredState.DONE, StoredState.DEAD):
+                self._finished.add(jobs.first, jobs.last, is_dead=jobs.state is StoredState.DEAD)
                 continue
             for offset in range(jobs.first, jobs.last + 1):
                 self._restore_one(Offset(offset), jobs, now_s, now_ms)
         self._advance()
 
-    def _restore_one(self, offset: Offset, stored: JobRange, now_s: float, now_ms: int) -> None:
-        job = self._jobs[offset] = Job(stored.taking, stored.uncounted)
+    def _restore_one(self, offset: Offset, stored: StateBatch, now_s: float, now_ms: int) -> None:
+        job = self._jobs[offset] = InFlightRecord(stored.taking, stored.uncounted)
         job.expiries = max(0, job.attempts - stored.held)  # how its attempts have ended is not known
-        if stored.state is Kept.DYING:
+        if stored.state is StoredState.DYING:
             self._die(offset, job, "")
         elif stored.held:
             self.held += 1
-            job.stage = Stage.HELD
+            job.stage = RecordState.HELD
             self._lock(offset, job, now_s)
         else:
             self._make_available(offset, job, stored.not_before_ms, now_ms)
@@ -107,7 +107,7 @@ class Jobs(JobStates):
             if offset < self._loaded_end and (offset in self._jobs or self._finished.state_of(offset) is not None):
                 continue
             if delayed and delayed.get(offset, 0) > now_ms:
-                self._jobs[offset] = job = Job()
+                self._jobs[offset] = job = InFlightRecord()
                 self._make_available(offset, job, delayed[offset], now_ms)
             else:
                 self.new.add(offset, at)
@@ -126,7 +126,7 @@ class Jobs(JobStates):
     def gone(self, offset: Offset) -> None:
         """Count a job as done, because its record was removed. Its dead letter is still written."""
         job = self._job(offset)
-        if job is None or job.stage is not Stage.DYING:
+        if job is None or job.stage is not RecordState.DYING:
             self._finish(offset, job)
 
     def removed(self, offset: Offset) -> None:
@@ -167,7 +167,7 @@ class Jobs(JobStates):
 
     def _is_available(self, offset: Offset) -> bool:
         job = self._jobs.get(offset)
-        return job is not None and job.stage is Stage.AVAILABLE
+        return job is not None and job.stage is RecordState.AVAILABLE
 
     def take(
         self,
@@ -176,7 +176,7 @@ class Jobs(JobStates):
         *,
         careful: bool = False,
         batch_end: Callable[[Offset], Offset] | None = None,
-    ) -> list[Taken]:
+    ) -> list[AcquiredRange]:
         """Give up to ``count`` available jobs to a worker, the lowest offsets first.
 
         A job whose locks have expired comes with few others, whoever takes it: see ``_together_after_expiries``.
@@ -185,7 +185,7 @@ class Jobs(JobStates):
         batch with a job. Where it is given, the worker may get more jobs than it wants, if these complete a batch.
         """
         limits = self._limits()
-        taken: list[Taken] = []
+        taken: list[AcquiredRange] = []
         left = count
         while left > 0 and self.has_available:
             if self.new and not (self._available and self._available[0] < self.new.next.start):
@@ -207,16 +207,18 @@ class Jobs(JobStates):
                 left -= max(0, count - allowed)
                 count = min(count, allowed)
             job.taking += 1
-            job.stage, job.until_s, job.member = Stage.HELD, None, member
+            job.stage, job.until_s, job.member = RecordState.HELD, None, member
             self.held += 1
             self._change(offset)
-            taken.append(Taken(offset, offset, job.taking, job.attempts, job.attempts >= limits.attempts_max, together))
+            taken.append(
+                AcquiredRange(offset, offset, job.taking, job.attempts, job.attempts >= limits.attempts_max, together)
+            )
             left -= 1
         return taken
 
     def _take_new(
         self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
-    ) -> Taken:
+    ) -> AcquiredRange:
         """Take jobs that nobody had before, from the lowest one on. There is room for at least one."""
         new, room = self.new.next, limits.locks_max - self.held - len(self.dying)
         first, end = Offset(new.start), min(new.stop, new.start + min(count, room))
@@ -227,15 +229,15 @@ class Jobs(JobStates):
         self.new.take(end)
         last = Offset(end - 1)
         self.held += end - first
-        self._runs.add(Run(first, last, member))
+        self._runs.add(AcquiredRun(first, last, member))
         self._changed.append((first, last))
-        return Taken(first, last, 1, 1, limits.attempts_max <= 1)
+        return AcquiredRange(first, last, 1, 1, limits.attempts_max <= 1)
 
-    def _is_spent(self, job: Job) -> bool:
+    def _is_spent(self, job: InFlightRecord) -> bool:
         """Return whether a job may not be taken again. The limit may be lower than at its last taking."""
         return job.attempts >= self._limits().attempts_max or job.taking >= TAKINGS_MAX
 
-    def untake(self, jobs: Sequence[Taken]) -> None:
+    def untake(self, jobs: Sequence[AcquiredRange]) -> None:
         """Undo takings in the step in which they were decided, because the answer has no room for these jobs."""
         for each in reversed(jobs):
             run = self._runs.find(each.first)
@@ -247,24 +249,24 @@ class Jobs(JobStates):
             for offset in map(Offset, range(each.first, each.last + 1)):
                 job = self._jobs[offset]
                 job.taking -= 1
-                job.stage = Stage.AVAILABLE
+                job.stage = RecordState.AVAILABLE
                 self.held -= 1
                 heappush(self._available, offset)
 
-    def begin_locks(self, jobs: Sequence[Taken], now_s: float) -> None:
+    def begin_locks(self, jobs: Sequence[AcquiredRange], now_s: float) -> None:
         """Begin the locks of jobs whose answer is being sent."""
         until_s = now_s + self._limits().lock_s + GRACE_S
         for each in jobs:
             self.counts["taken"] += each.size
             at = each.first
             while at <= each.last:
-                held: Run | Job | None = self._runs.find(at)
+                held: AcquiredRun | InFlightRecord | None = self._runs.find(at)
                 last = at
-                if isinstance(held, Run):
+                if isinstance(held, AcquiredRun):
                     last = min(held.last, each.last)
                 else:
                     held = self._jobs.get(at)
-                    if held is None or held.stage is not Stage.HELD or held.taking != each.taking:
+                    if held is None or held.stage is not RecordState.HELD or held.taking != each.taking:
                         at = Offset(at + 1)
                         continue
                 if held.until_s is None:
@@ -277,7 +279,7 @@ class Jobs(JobStates):
     def settle(
         self,
         offset: Offset,
-        how: Settled,
+        how: AcknowledgeType,
         now_s: float,
         now_ms: int,
         *,
@@ -291,27 +293,29 @@ class Jobs(JobStates):
         The worker names the taking, or itself. A delay of None is the group's usual one.
         """
         if offset < self.start:
-            return how is not Settled.RENEW
+            return how is not AcknowledgeType.RENEW
         job = self._job(offset)
         if job is None:
             state = self._finished.state_of(offset)
-            return (state is Kept.DONE and how is Settled.ACK) or (state is Kept.DEAD and how is Settled.REJECT)
-        if job.stage is Stage.DYING:
-            return how is Settled.REJECT
-        if job.stage is not Stage.HELD or (taking is not None and taking != job.taking):
+            return (state is StoredState.DONE and how is AcknowledgeType.ACK) or (
+                state is StoredState.DEAD and how is AcknowledgeType.REJECT
+            )
+        if job.stage is RecordState.DYING:
+            return how is AcknowledgeType.REJECT
+        if job.stage is not RecordState.HELD or (taking is not None and taking != job.taking):
             return False
         if member is not None and member != job.member:
             return False
         self.counts[how.value] += 1
-        if how is Settled.RENEW:
+        if how is AcknowledgeType.RENEW:
             self._lock(offset, job, now_s)
-        elif how is Settled.ACK:
+        elif how is AcknowledgeType.ACK:
             self._finish(offset, job)
             self._advance()
-        elif how is Settled.REJECT:
+        elif how is AcknowledgeType.REJECT:
             self._let_go(job)
             self._bury(offset, job, reason or "the worker has rejected it")
-        elif how is Settled.GIVE_BACK:
+        elif how is AcknowledgeType.GIVE_BACK:
             job.uncounted += 1
             self._let_go(job)
             self._change(offset)
@@ -326,7 +330,7 @@ class Jobs(JobStates):
 
         Returns False, and changes nothing, unless the worker has all of them.
         """
-        runs: list[tuple[Run, Offset, Offset]] = []
+        runs: list[tuple[AcquiredRun, Offset, Offset]] = []
         single: list[Offset] = []
         at = first
         while at <= last:
@@ -338,7 +342,7 @@ class Jobs(JobStates):
                 at = Offset(run.last + 1)
                 continue
             job = self._jobs.get(at)
-            if job is None or job.stage is not Stage.HELD:
+            if job is None or job.stage is not RecordState.HELD:
                 return False
             if taking not in (None, job.taking) or member not in (None, job.member):
                 return False
@@ -349,13 +353,13 @@ class Jobs(JobStates):
         for offset in single:
             del self._jobs[offset]
         self.held -= last - first + 1
-        self.counts[Settled.ACK.value] += last - first + 1
+        self.counts[AcknowledgeType.ACK.value] += last - first + 1
         self._changed.append((first, last))
         self._finished.add(first, last)
         self._advance()
         return True
 
-    def _fail(self, offset: Offset, job: Job, now_ms: int, delay_ms: int | None, reason: str) -> None:
+    def _fail(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None, reason: str) -> None:
         self._let_go(job)
         if job.attempts >= self._limits().attempts_max:
             self._bury(offset, job, reason)
@@ -377,7 +381,7 @@ class Jobs(JobStates):
         while self._locks and self._locks[0][0] <= now_s:
             for offset in map(Offset, heappop(self._locks)[2]):
                 job = self._job(offset) if offset >= self.start else None
-                if job is None or job.stage is not Stage.HELD or job.until_s is None:
+                if job is None or job.stage is not RecordState.HELD or job.until_s is None:
                     continue
                 if job.until_s > now_s:
                     self._end_later(job.until_s, (offset,))
@@ -388,7 +392,7 @@ class Jobs(JobStates):
         while self._times and self._times[0][0] <= now_ms:
             time_ms, offset = heappop(self._times)
             job = self._jobs.get(offset)
-            if job is not None and job.stage is Stage.AVAILABLE and job.not_before_ms == time_ms:
+            if job is not None and job.stage is RecordState.AVAILABLE and job.not_before_ms == time_ms:
                 job.not_before_ms = 0
                 self.delayed -= 1
                 heappush(self._available, offset)
@@ -426,19 +430,19 @@ class Jobs(JobStates):
         if offset < self.start:
             if offset + 1 < self.start:
                 self._finished.add(Offset(offset + 1), Offset(self.start - 1))
-                self._also_changed.append(JobRange(Offset(offset + 1), Offset(self.start - 1), Kept.DONE, 1))
+                self._also_changed.append(StateBatch(Offset(offset + 1), Offset(self.start - 1), StoredState.DONE, 1))
             self.start = offset
-        elif self._finished.state_of(offset) is not Kept.DEAD:
+        elif self._finished.state_of(offset) is not StoredState.DEAD:
             return False
         else:
             self._finished.remove(offset)
-        job = self._jobs[offset] = Job(taking, taking)
+        job = self._jobs[offset] = InFlightRecord(taking, taking)
         self._change(offset)
         self._make_available(offset, job, 0, now_ms)
         return True
 
 
-def _together_after_expiries(job: Job, attempts_max: int) -> int:
+def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:
     """Return how many jobs a worker may have at once with the next attempt of this one, or 0 for any number.
 
     A worker that dies loses all its jobs, so each of them is suspected. One crash is ordinary. After the second, the

@@ -6,26 +6,27 @@ from typing import Any
 
 import structlog
 
-from ottla.log.batch.records import BatchBuilder
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.clock import Clock
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ..control.queue_messages import StateOperation, StateResult
 from ..coordinator.backup_hold import BackupHold
-from ..coordinator.hosted import Hosted
-from ..coordinator.hosting import Hosting
-from ..coordinator.outcome import Declined, Outcome
+from ..coordinator.hosted import CoordinatorContext
+from ..coordinator.hosting import CoordinatorRuntime
+from ..coordinator.outcome import CoordinatorResult
 from ..coordinator.stored_records import read_records
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .keeper_shard import KeeperShard, Placed
+from .keeper_shard import RecordAtOffset, ShareCoordinatorShard
 from .records import StateRecord, decode_record, encode_record
 
 log = structlog.get_logger(__name__)
 
 STATE_TOPIC = "__share_group_state"
-CONFIGS = {
+SHARE_TOPIC_CONFIGS = {
     "cleanup.policy": "delete",
     "retention.ms": "-1",
     "compression.type": "uncompressed",
@@ -35,20 +36,22 @@ CONFIGS = {
 """Most records are differences, so compaction would lose some. The keeper deletes what it does not need any more."""
 
 
-class HostedStates(Hosted[KeeperShard, StateRecord, tuple[StateOperation, ...], tuple[StateResult, ...]]):
+class ShareCoordinatorContext(
+    CoordinatorContext[ShareCoordinatorShard, StateRecord, tuple[StateOperation, ...], tuple[StateResult, ...]]
+):
     """The states of one partition in one leader epoch. ``state`` is valid only after ``loaded``."""
 
     what = "the progress of the share group"
 
     def __init__(
-        self, replica: Replica, state: KeeperShard, clock: Clock, commit_timeout_s: float, hold: BackupHold
+        self, replica: Replica, state: ShareCoordinatorShard, clock: Clock, commit_timeout_s: float, hold: BackupHold
     ) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
         self._hold = hold
 
     @staticmethod
     def encode(records: list[StateRecord], now_ms: int) -> bytes:
-        """See Hosted.encode."""
+        """See CoordinatorContext.encode."""
         builder = BatchBuilder()
         for record in records:
             key, value = encode_record(record)
@@ -56,13 +59,13 @@ class HostedStates(Hosted[KeeperShard, StateRecord, tuple[StateOperation, ...], 
         return builder.build()
 
     @staticmethod
-    def decode(data: bytes) -> tuple[list[tuple[Placed, int]], Offset]:
-        """See Hosted.decode. Records of later releases are passed over."""
+    def decode(data: bytes) -> tuple[list[tuple[RecordAtOffset, int]], Offset]:
+        """See CoordinatorContext.decode. Records of later releases are passed over."""
         found, end = read_records(data, decode_record, "queues.bad_record")
         return [((record, offset), time_ms) for record, offset, time_ms in found], end
 
     def refusal(self, request: tuple[StateOperation, ...], error: ErrorCode, message: str) -> tuple[StateResult, ...]:
-        """See Hosted.refusal."""
+        """See CoordinatorContext.refusal."""
         return (StateResult(error, message),) * len(request)
 
     def _append(self, records: list[StateRecord]) -> None:
@@ -76,17 +79,17 @@ class HostedStates(Hosted[KeeperShard, StateRecord, tuple[StateOperation, ...], 
         if not self.leads or not self.loaded or self._hold.keeps:
             return
         try:
-            self.carry_out(Outcome(self.state.old_snapshots(self._clock.now_ms())))
+            self.carry_out(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
             needed = self.state.needed_from
             wanted = min(self.replica.high_watermark, self.end if needed is None else needed)
             if wanted > self.replica.log.log_start_offset:
                 self.replica.delete_below(wanted)
-        except Refused as refused:
+        except ApiError as refused:
             log.warning("queues.not_swept", partition=str(self.replica.name), problem=str(refused))
 
 
-class Keeper(Hosting[HostedStates]):
-    """Answers operations on the states that this broker keeps. ``create_topic`` is explained at ``Hosting``."""
+class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
+    """Answers operations on the states that this broker keeps. ``create_topic`` is explained at ``CoordinatorRuntime``."""
 
     topic_name = STATE_TOPIC
 
@@ -103,14 +106,14 @@ class Keeper(Hosting[HostedStates]):
         self._hold = hold
         self._commit_timeout_s = commit_timeout_s
 
-    def _host(self, replica: Replica) -> HostedStates:
-        return HostedStates(replica, KeeperShard(), self.clock, self._commit_timeout_s, self._hold)
+    def _host(self, replica: Replica) -> ShareCoordinatorContext:
+        return ShareCoordinatorContext(replica, ShareCoordinatorShard(), self.clock, self._commit_timeout_s, self._hold)
 
     async def answer(self, number: int, operations: tuple[StateOperation, ...]) -> tuple[StateResult, ...]:
         """Carry out operations on states in one partition of the topic. Errors are part of the results."""
         try:
             hosted = self.hosted_at(number)
-        except Declined as declined:
+        except ApiError as declined:
             return (StateResult(declined.error, str(declined)),) * len(operations)
         decide = partial(hosted.state.decide, operations)
         return await hosted.answer(operations, lambda waiter: decide(waiter, self.clock.now_ms()))

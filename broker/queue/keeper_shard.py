@@ -11,19 +11,19 @@ from ottla.log.model import LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ..control.queue_messages import (
-    DropState,
-    LoadState,
-    MakeState,
+    DeleteState,
+    InitializeState,
+    ReadState,
+    ReadStateSummary,
     SharePartitionKey,
     StateOperation,
     StateResult,
-    SummarizeState,
     WriteState,
 )
 from ..coordinator import outcome
 from ..coordinator.timers import Timers
-from .ranges import JobRanges
-from .records import Snapshot, StateRecord, Update
+from .ranges import StateBatches
+from .records import ShareSnapshot, ShareUpdate, StateRecord
 
 UPDATES_MAX = 500
 """After this many updates a state is written as a whole."""
@@ -31,14 +31,14 @@ SNAPSHOT_MS = 300_000
 """A state with updates is written as a whole at least this often, so that the log below can be deleted."""
 NO_LEADER = LeaderEpoch(-1)
 
-Placed = tuple[StateRecord, Offset]
+RecordAtOffset = tuple[StateRecord, Offset]
 """A record with its offset."""
-Outcome = outcome.Outcome[StateRecord, tuple[StateResult, ...]]
+ShareResult = outcome.CoordinatorResult[StateRecord, tuple[StateResult, ...]]
 
 
 @dataclass(slots=True)
-class State:
-    """The progress of one share group in one partition. See ``records.Snapshot``."""
+class SharePartitionState:
+    """The progress of one share group in one partition. See ``records.ShareSnapshot``."""
 
     snapshot_epoch: int
     state_epoch: int
@@ -49,13 +49,13 @@ class State:
     written_epoch: LeaderEpoch
     finished: int
     number: int
-    jobs: JobRanges = field(default_factory=JobRanges)
+    jobs: StateBatches = field(default_factory=StateBatches)
     updates: int = 0  # since the last snapshot
     snapshot_at: Offset = field(default=Offset(0))  # offset of the last snapshot; nothing before it is needed
 
-    def snapshot(self, now_ms: int) -> Snapshot:
+    def snapshot(self, now_ms: int) -> ShareSnapshot:
         """Return the whole state as a record."""
-        return Snapshot(
+        return ShareSnapshot(
             self.snapshot_epoch + 1,
             self.state_epoch,
             self.leader_epoch,
@@ -83,17 +83,17 @@ class State:
         )
 
 
-class KeeperShard:
+class ShareCoordinatorShard:
     """The states of one partition. Only replayed records change them."""
 
     def __init__(self) -> None:
         self.timers: Timers[Any] = Timers()  # keepers have no timeouts
-        self.states: dict[SharePartitionKey, State] = {}
+        self.states: dict[SharePartitionKey, SharePartitionState] = {}
         self._newest_ms = 0  # the latest birth of a state
 
     # --- records -----------------------------------------------------------------------------------------------------
 
-    def replay(self, record: StateRecord | Placed, written_ms: int) -> None:
+    def replay(self, record: StateRecord | RecordAtOffset, written_ms: int) -> None:
         """Apply a record that is in the log, with its offset if it was read from there."""
         if isinstance(record, StateRecord):
             self._apply(record)
@@ -105,9 +105,9 @@ class KeeperShard:
         value = record.value
         if value is None:
             self.states.pop(record.key, None)
-        elif isinstance(value, Snapshot):
+        elif isinstance(value, ShareSnapshot):
             self._newest_ms = max(self._newest_ms, value.made_ms)
-            self.states[record.key] = State(
+            self.states[record.key] = SharePartitionState(
                 value.snapshot_epoch,
                 value.state_epoch,
                 value.leader_epoch,
@@ -117,22 +117,22 @@ class KeeperShard:
                 value.written_epoch,
                 value.finished,
                 value.number,
-                JobRanges(value.jobs),
+                StateBatches(value.jobs),
             )
         elif (state := self.states.get(record.key)) is not None:
             _update(state, value)
 
     def place(self, record: StateRecord, offset: Offset) -> None:
         """Note the offset of a record that was replayed just now."""
-        if isinstance(record.value, Snapshot) and record.key in self.states:
+        if isinstance(record.value, ShareSnapshot) and record.key in self.states:
             self.states[record.key].snapshot_at = offset
 
     def loaded(self, now_s: float, now_ms: int) -> None:
         """See coordinator.hosted.State."""
 
-    def expire(self, key: Any, now_s: float, now_ms: int) -> Outcome:
+    def expire(self, key: Any, now_s: float, now_ms: int) -> ShareResult:
         """See coordinator.hosted.State."""
-        return outcome.Outcome()
+        return outcome.CoordinatorResult()
 
     @property
     def needed_from(self) -> Offset | None:
@@ -149,7 +149,9 @@ class KeeperShard:
 
     # --- decisions ---------------------------------------------------------------------------------------------------
 
-    def decide(self, operations: tuple[StateOperation, ...], waiter: outcome.Waiter, now_ms: int) -> Outcome:
+    def decide(
+        self, operations: tuple[StateOperation, ...], waiter: outcome.ResponseHandle, now_ms: int
+    ) -> ShareResult:
         """Decide on all operations of a request. An operation does not see the ones before it.
 
         So a request has at most one operation for each state.
@@ -161,38 +163,40 @@ class KeeperShard:
             results.append(result)
             if record is not None:
                 records.append(record)
-        return outcome.Outcome(records, [(waiter, tuple(results))])
+        return outcome.CoordinatorResult(records, [(waiter, tuple(results))])
 
     def _decide(self, asked: StateOperation, now_ms: int) -> tuple[StateResult, StateRecord | None]:
         state = self.states.get(asked.key)
-        if isinstance(asked, MakeState):
+        if isinstance(asked, InitializeState):
             return self._make(asked, state, now_ms)
-        if isinstance(asked, DropState):
+        if isinstance(asked, DeleteState):
             if state is None or state.state_epoch > asked.state_epoch:
                 return StateResult(ErrorCode.NONE), None
             return state.summary(), StateRecord(asked.key, None)
         if state is None:
             name = f"{asked.key.group} has no progress in partition {asked.key.partition} of {asked.key.topic_id}"
             return StateResult(ErrorCode.GROUP_ID_NOT_FOUND, name), None
-        if isinstance(asked, SummarizeState):
+        if isinstance(asked, ReadStateSummary):
             return state.summary(), None
-        if isinstance(asked, LoadState):
+        if isinstance(asked, ReadState):
             return _load(asked, state)
         return _write(asked, state, now_ms)
 
-    def _make(self, asked: MakeState, state: State | None, now_ms: int) -> tuple[StateResult, StateRecord | None]:
+    def _make(
+        self, asked: InitializeState, state: SharePartitionState | None, now_ms: int
+    ) -> tuple[StateResult, StateRecord | None]:
         if state is not None and state.state_epoch >= asked.state_epoch:
             return state.summary(), None
         made_ms = max(now_ms, self._newest_ms + 1)  # two states never have the same birth
         epoch, leader = (0, NO_LEADER) if state is None else (state.snapshot_epoch + 1, state.leader_epoch)
-        snapshot = Snapshot(epoch, asked.state_epoch, leader, asked.start, made_ms, now_ms, (), 0, 0, NO_LEADER)
+        snapshot = ShareSnapshot(epoch, asked.state_epoch, leader, asked.start, made_ms, now_ms, (), 0, 0, NO_LEADER)
         result = StateResult(
             ErrorCode.NONE, "", asked.state_epoch, NO_LEADER, asked.start, made_ms, leader_epoch=leader
         )
         return result, StateRecord(asked.key, snapshot)
 
 
-def _load(asked: LoadState, state: State) -> tuple[StateResult, StateRecord | None]:
+def _load(asked: ReadState, state: SharePartitionState) -> tuple[StateResult, StateRecord | None]:
     """Fence all other leaders. This is written even if the epoch is the present one.
 
     Only a coordinator that is not deposed can commit it, so the answer is the newest state.
@@ -211,11 +215,11 @@ def _load(asked: LoadState, state: State) -> tuple[StateResult, StateRecord | No
         result.finished,
         tuple(state.jobs),
     )
-    update = Update(state.snapshot_epoch, asked.leader_epoch, None, (), state.finished, state.number)
+    update = ShareUpdate(state.snapshot_epoch, asked.leader_epoch, None, (), state.finished, state.number)
     return result, StateRecord(asked.key, update)
 
 
-def _write(asked: WriteState, state: State, now_ms: int) -> tuple[StateResult, StateRecord | None]:
+def _write(asked: WriteState, state: SharePartitionState, now_ms: int) -> tuple[StateResult, StateRecord | None]:
     if asked.state_epoch != state.state_epoch:
         why = f"the group's progress has state epoch {state.state_epoch}, not {asked.state_epoch}"
         return StateResult(ErrorCode.FENCED_STATE_EPOCH, why), None
@@ -223,10 +227,12 @@ def _write(asked: WriteState, state: State, now_ms: int) -> tuple[StateResult, S
         return _fenced(state), None
     if asked.number <= state.number:
         return StateResult(ErrorCode.NONE), None  # a repeated write, which newer ones may have followed
-    update = Update(state.snapshot_epoch, asked.leader_epoch, asked.start, asked.jobs, asked.finished, asked.number)
+    update = ShareUpdate(
+        state.snapshot_epoch, asked.leader_epoch, asked.start, asked.jobs, asked.finished, asked.number
+    )
     if state.updates < UPDATES_MAX:
         return StateResult(ErrorCode.NONE), StateRecord(asked.key, update)
-    after = State(
+    after = SharePartitionState(
         state.snapshot_epoch,
         state.state_epoch,
         state.leader_epoch,
@@ -236,18 +242,18 @@ def _write(asked: WriteState, state: State, now_ms: int) -> tuple[StateResult, S
         state.written_epoch,
         state.finished,
         state.number,
-        JobRanges(state.jobs),
+        StateBatches(state.jobs),
     )
     _update(after, update)
     return StateResult(ErrorCode.NONE), StateRecord(asked.key, after.snapshot(now_ms))
 
 
-def _fenced(state: State) -> StateResult:
+def _fenced(state: SharePartitionState) -> StateResult:
     why = f"the partition's leader of epoch {state.leader_epoch} has loaded the group's progress"
     return StateResult(ErrorCode.FENCED_LEADER_EPOCH, why)
 
 
-def _update(state: State, update: Update) -> None:
+def _update(state: SharePartitionState, update: ShareUpdate) -> None:
     state.leader_epoch = update.leader_epoch
     if update.number != state.number:
         state.written_epoch = update.leader_epoch

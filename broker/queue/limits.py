@@ -7,7 +7,7 @@ import msgspec
 from ottla.raft.metadata.config_values import canonical
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
-from ..config import Settings
+from ..settings import Settings
 
 
 class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):

@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.clock import Clock
 
-from ..replication.replica import Refused
-from .served import Served
+from .served import SharePartition
 
 QUEUES_MAX = 1_000
 """Queues beyond this number, in the order of their first use, have no figures."""
@@ -22,7 +22,7 @@ Totals = dict[tuple[str, str], Counter[str]]
 class QueueMetrics:
     """A collector for Prometheus. ``served`` returns the loaded partitions."""
 
-    def __init__(self, served: Callable[[], list[Served]], totals: Totals, clock: Clock) -> None:
+    def __init__(self, served: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
         self._served = served
         self._totals = totals
         self._clock = clock
@@ -73,10 +73,10 @@ class QueueMetrics:
                 family.add_metric(name, values[name])
             yield family
 
-    def _age_s(self, served: Served) -> float:
+    def _age_s(self, served: SharePartition) -> float:
         assert served.jobs is not None
         try:
             written_ms = served.stored.timestamp_ms(served.jobs.start)
-        except Refused:  # the next worker reports it
+        except ApiError:  # the next worker reports it
             return 0.0
         return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)

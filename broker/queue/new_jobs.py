@@ -5,7 +5,7 @@ from collections import deque
 from ottla.log.model import Offset
 
 
-class NewJobs:
+class UndeliveredRanges:
     """Its length is the number of jobs."""
 
     def __init__(self) -> None:

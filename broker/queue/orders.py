@@ -4,21 +4,21 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.clock import Clock
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import JOBS_MAX
 
 from ..control.queue_messages import SharePartitionKey
-from ..replication.replica import Refused
-from .job import Settled
-from .served import Handful, Served
+from .job import AcknowledgeType
+from .served import AcquiredRecords, SharePartition
 
 
-class Order(NamedTuple):
+class ShareFetch(NamedTuple):
     """A request for up to ``jobs_max`` jobs, which waits up to ``wait_s`` if there are none.
 
-    With a ``jobs_max`` of 0, it only asks which partitions have jobs. ``wait_id`` names it for ``Queues.stop_waiting``.
+    With a ``jobs_max`` of 0, it only asks which partitions have jobs. ``wait_id`` names it for ``SharePartitionManager.stop_waiting``.
     A ``careful`` one gets fewer jobs together after failures, since such a worker settles all of them alike. With
     ``whole_batches``, it may get a few jobs more than ``jobs_max``.
     """
@@ -33,7 +33,7 @@ class Order(NamedTuple):
     whole_batches: bool = False
 
 
-class Said(NamedTuple):
+class AcknowledgementBatch(NamedTuple):
     """A worker's word about neighbouring jobs.
 
     It proves that they are its own by the number of their taking and the birth of the progress, or by its name.
@@ -42,7 +42,7 @@ class Said(NamedTuple):
     key: SharePartitionKey
     first: int
     last: int
-    how: Settled
+    how: AcknowledgeType
     taking: int | None = None
     made_ms: int | None = None
     member: str | None = None
@@ -50,33 +50,33 @@ class Said(NamedTuple):
     reason: str = ""
 
 
-class Took(NamedTuple):
+class ShareFetchResult(NamedTuple):
     """The answer to an order. ``refused`` has errors by partition, and ``available`` partitions with jobs.
 
     ``settled`` has the result for everything that the worker has said.
     """
 
-    handfuls: list[Handful]
-    refused: dict[SharePartitionKey, Refused]
+    handfuls: list[AcquiredRecords]
+    refused: dict[SharePartitionKey, ApiError]
     available: list[SharePartitionKey]
     settled: tuple[ErrorCode, ...]
 
 
-class Waiting:
+class DelayedShareFetch:
     """An order that waits for jobs."""
 
-    def __init__(self, order: Order, served: Iterable[Served]) -> None:
+    def __init__(self, order: ShareFetch, served: Iterable[SharePartition]) -> None:
         self._order = order
         self._served = list(served)
         self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.handfuls: list[Handful] = []
-        self.refused: dict[SharePartitionKey, Refused] = {}
+        self.handfuls: list[AcquiredRecords] = []
+        self.refused: dict[SharePartitionKey, ApiError] = {}
         self.available: list[SharePartitionKey] = []
         for each in self._served:
             each.await_jobs(self)
 
-    def feed(self, served: Served) -> None:
-        """See served.Hungry."""
+    def feed(self, served: SharePartition) -> None:
+        """See served.FetchWaiter."""
         self.leave()
         order = self._order
         if not order.jobs_max:
@@ -84,7 +84,7 @@ class Waiting:
         else:
             try:
                 handful = _take(served, order, order.jobs_max, order.max_bytes)
-            except Refused as refused:
+            except ApiError as refused:
                 self.refused[served.key] = refused
             else:
                 if handful is None:  # the only job was removed from the log
@@ -94,8 +94,8 @@ class Waiting:
                 self.handfuls.append(handful)
         self.end()
 
-    def ended(self, served: Served, refused: Refused) -> None:
-        """See served.Hungry."""
+    def ended(self, served: SharePartition, refused: ApiError) -> None:
+        """See served.FetchWaiter."""
         self.refused[served.key] = refused
         self.leave()
         self.end()
@@ -111,12 +111,12 @@ class Waiting:
             each.forget(self)
 
 
-def take_now(
-    order: Order, found: list[Served], refused: dict[SharePartitionKey, Refused]
-) -> tuple[list[Handful], list[SharePartitionKey]]:
+def acquire_now(
+    order: ShareFetch, found: list[SharePartition], refused: dict[SharePartitionKey, ApiError]
+) -> tuple[list[AcquiredRecords], list[SharePartitionKey]]:
     """Take what is available now, from the partition on that the order names first. Adds errors to ``refused``."""
     left, size = order.jobs_max, order.max_bytes
-    handfuls: list[Handful] = []
+    handfuls: list[AcquiredRecords] = []
     available = []
     for served in found:
         if not order.jobs_max:
@@ -127,7 +127,7 @@ def take_now(
             break
         try:
             handful = _take(served, order, left, size)
-        except Refused as error:
+        except ApiError as error:
             refused[served.key] = error
             continue
         if handful is not None:
@@ -139,11 +139,11 @@ def take_now(
     return handfuls, available
 
 
-def _take(served: Served, order: Order, count: int, max_bytes: int) -> Handful | None:
+def _take(served: SharePartition, order: ShareFetch, count: int, max_bytes: int) -> AcquiredRecords | None:
     return served.take(order.member, count, max_bytes, careful=order.careful, whole_batches=order.whole_batches)
 
 
-def settle(served: Served, said: Said, clock: Clock) -> ErrorCode:
+def acknowledge(served: SharePartition, said: AcknowledgementBatch, clock: Clock) -> ErrorCode:
     """Carry out what a worker says of jobs whose progress is loaded."""
     jobs = served.jobs
     assert jobs is not None
@@ -152,7 +152,7 @@ def settle(served: Served, said: Said, clock: Clock) -> ErrorCode:
     now_s, now_ms = clock.monotonic(), clock.now_ms()
     served.used_s = now_s
     jobs.expire(now_s, now_ms)
-    if said.how is Settled.ACK and jobs.acknowledge(
+    if said.how is AcknowledgeType.ACK and jobs.acknowledge(
         Offset(said.first), Offset(said.last), taking=said.taking, member=said.member
     ):
         return ErrorCode.NONE
@@ -171,29 +171,29 @@ def settle(served: Served, said: Said, clock: Clock) -> ErrorCode:
     return ErrorCode.NONE if ok else ErrorCode.INVALID_RECORD_STATE
 
 
-async def committed(decided: Iterable[Served]) -> dict[Served, ErrorCode]:
+async def committed(decided: Iterable[SharePartition]) -> dict[SharePartition, ErrorCode]:
     """Wait until everything that was decided in these partitions is committed. Returns errors where that is impossible.
 
     This needs no task for each partition, since all promises are made first.
     """
-    promises: dict[Served, asyncio.Future[None] | None] = {}
-    errors: dict[Served, ErrorCode] = {}
+    promises: dict[SharePartition, asyncio.Future[None] | None] = {}
+    errors: dict[SharePartition, ErrorCode] = {}
     for served in decided:
         try:
             promises[served] = served.promise()
-        except Refused as refused:
+        except ApiError as refused:
             errors[served] = refused.error
     for served, promise in promises.items():
         if promise is not None:
             try:
                 await promise
-            except Refused as refused:
+            except ApiError as refused:
                 errors[served] = refused.error
     return errors
 
 
 def confirmed(
-    said: Sequence[Said], results: Sequence[ErrorCode], errors: Mapping[Served, ErrorCode]
+    said: Sequence[AcknowledgementBatch], results: Sequence[ErrorCode], errors: Mapping[SharePartition, ErrorCode]
 ) -> tuple[ErrorCode, ...]:
     """Return the results of what a worker has said, now that its partitions are committed or have ``errors``."""
     if not errors:

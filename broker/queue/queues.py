@@ -4,20 +4,29 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-from ottla.log.environment.chance import Chance
+from ottla.broker.errors import ApiError
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ..concurrency.background_tasks import BackgroundTasks
-from ..control.queue_messages import ForgetJobs, SharePartitionKey, StateOperation, StateResult
-from ..replication.replica import Refused
+from ..control.queue_messages import SharePartitionKey, StateOperation, StateResult, UnloadPartitionRequest
 from ..replication.replica_manager import ReplicaManager
-from .job import Settled
+from .job import AcknowledgeType
 from .limits import ShareLimits
 from .metrics import QUEUES_MAX, QueueMetrics, Totals
-from .orders import Order, Said, Took, Waiting, committed, confirmed, settle, take_now
-from .served import Parts, Served
+from .orders import (
+    AcknowledgementBatch,
+    DelayedShareFetch,
+    ShareFetch,
+    ShareFetchResult,
+    acknowledge,
+    acquire_now,
+    committed,
+    confirmed,
+)
+from .served import SharePartition, SharePartitionContext
 
 IDLE_S = 600.0
 """Jobs of a partition that nobody has asked for during this time are forgotten here. The keeper has the progress."""
@@ -26,10 +35,10 @@ LOAD_S = 5.0
 """How long a request that settles jobs waits for the group's progress."""
 
 
-class Queues:
+class SharePartitionManager:
     """Loads the jobs of partitions when a worker first asks for them.
 
-    ``limits`` returns the present configs of a group. The others are explained at ``served.Parts``.
+    ``limits`` returns the present configs of a group. The others are explained at ``served.SharePartitionContext``.
     """
 
     def __init__(
@@ -37,16 +46,16 @@ class Queues:
         *,
         manager: ReplicaManager,
         carry_out: Callable[[StateOperation], Awaitable[StateResult]],
-        bury: Callable[[Served, Offset], Awaitable[None]],
+        bury: Callable[[SharePartition, Offset], Awaitable[None]],
         limits: Callable[[str], ShareLimits],
-        chance: Chance,
+        chance: RandomSource,
     ) -> None:
         self._manager = manager
         self.limits = limits
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
-        self._parts = Parts(carry_out, bury, manager.clock, chance, self._tasks)
-        self._served: dict[SharePartitionKey, Served] = {}
-        self._waiting: dict[int, Waiting] = {}
+        self._parts = SharePartitionContext(carry_out, bury, manager.clock, chance, self._tasks)
+        self._served: dict[SharePartitionKey, SharePartition] = {}
+        self._waiting: dict[int, DelayedShareFetch] = {}
         self._anonymous = 0
         self._finishing = False
         self._totals: Totals = {}
@@ -57,36 +66,36 @@ class Queues:
         """The clock of all queues."""
         return self._manager.clock
 
-    def served(self, key: SharePartitionKey) -> Served:
-        """Return the jobs of a partition, perhaps not loaded yet. Raises Refused if this broker does not lead it."""
+    def served(self, key: SharePartitionKey) -> SharePartition:
+        """Return the jobs of a partition, perhaps not loaded yet. Raises ApiError if this broker does not lead it."""
         replica = self._manager.require(key.topic_id, key.partition)
         replica.require_leader()
         found = self._served.get(key)
         if found is not None and (found.replica is not replica or not found.leads):
-            found.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has another leader epoch now"))
+            found.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has another leader epoch now"))
             refused = found.closed
             del self._served[key]
             if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise refused  # the next request asks the keeper again
             found = None
         if found is None:
-            found = self._served[key] = Served(
+            found = self._served[key] = SharePartition(
                 key, replica, lambda: self.limits(key.group), self._parts, self._counts(replica.name.topic, key.group)
             )
         return found
 
-    def forget(self, asked: ForgetJobs) -> None:
+    def forget(self, asked: UnloadPartitionRequest) -> None:
         """Load the progress of a group again when the next worker asks, because it was removed or began anew.
 
-        Raises Refused if another broker has replaced this leader, and may have loaded it too.
+        Raises ApiError if another broker has replaced this leader, and may have loaded it too.
         """
         replica = self._manager.require(asked.key.topic_id, asked.key.partition)
         replica.require_leader()
         if replica.leader_epoch < asked.leader_epoch:
-            raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a newer leader")
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a newer leader")
         served = self._served.get(asked.key)
         if served is not None and served.state_epoch < asked.state_epoch:
-            served.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{asked.key.group} begins anew in {replica.name}"))
+            served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{asked.key.group} begins anew in {replica.name}"))
 
     def _counts(self, topic: str, group: str) -> Counter[str]:
         if len(self._totals) >= QUEUES_MAX:
@@ -95,7 +104,7 @@ class Queues:
 
     # --- settling and taking -----------------------------------------------------------------------------------------
 
-    async def settle(self, said: Sequence[Said]) -> tuple[ErrorCode, ...]:
+    async def settle(self, said: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
         """Carry out what a worker says of its jobs. The result for each is returned when it is committed."""
         results, touched = await self._decide(said)
         return confirmed(said, results, await committed(touched))
@@ -107,16 +116,18 @@ class Queues:
 
     async def release(self, keys: Iterable[SharePartitionKey], member: str) -> None:
         """Give up the jobs that a member still has, because it leaves. This counts as an attempt."""
-        await self._settle_all(keys, member, Settled.RETRY, "its worker has left")
+        await self._settle_all(keys, member, AcknowledgeType.RETRY, "its worker has left")
 
     async def renew(self, keys: Iterable[SharePartitionKey], member: str) -> None:
         """Renew all locks of a member."""
         if member:  # locks that were loaded from the share coordinator have no member
-            await self._settle_all(keys, member, Settled.RENEW)
+            await self._settle_all(keys, member, AcknowledgeType.RENEW)
 
-    async def _settle_all(self, keys: Iterable[SharePartitionKey], member: str, how: Settled, reason: str = "") -> None:
+    async def _settle_all(
+        self, keys: Iterable[SharePartitionKey], member: str, how: AcknowledgeType, reason: str = ""
+    ) -> None:
         said = [
-            Said(key, offset, offset, how, member=member, reason=reason)
+            AcknowledgementBatch(key, offset, offset, how, member=member, reason=reason)
             for key in dict.fromkeys(keys)
             if (served := self._served.get(key)) is not None and served.jobs is not None
             for offset, job in served.jobs.in_hand()
@@ -124,19 +135,19 @@ class Queues:
         ]
         await self.settle(said)
 
-    async def _decide(self, said: Sequence[Said]) -> tuple[list[ErrorCode], list[Served]]:
+    async def _decide(self, said: Sequence[AcknowledgementBatch]) -> tuple[list[ErrorCode], list[SharePartition]]:
         """Decide on everything, in one step unless a partition is being loaded. Returns the partitions concerned."""
         results: list[ErrorCode] = []
-        touched: dict[Served, None] = {}
+        touched: dict[SharePartition, None] = {}
         for each in said:
             try:
                 served = self.served(each.key)
                 if served.jobs is None:
                     async with asyncio.timeout(LOAD_S):
                         await served.loaded()
-                results.append(settle(served, each, self.clock))
+                results.append(acknowledge(served, each, self.clock))
                 touched[served] = None
-            except Refused as refused:
+            except ApiError as refused:
                 results.append(refused.error)
             except TimeoutError:
                 results.append(ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -144,14 +155,14 @@ class Queues:
             served.settled()
         return results, list(touched)
 
-    async def take(self, order: Order, said: Sequence[Said] = ()) -> Took:
+    async def take(self, order: ShareFetch, said: Sequence[AcknowledgementBatch] = ()) -> ShareFetchResult:
         """Settle jobs, and return others whose taking is committed. If the caller is cancelled, they are given back.
 
         An order that brings words about jobs does not wait.
         """
         results, touched = await self._decide(said)
         found, refused = self._find(order.keys)
-        handfuls, available = take_now(order, found, refused)
+        handfuls, available = acquire_now(order, found, refused)
         if not handfuls and not available and found and order.wait_s and not touched and not self._finishing:
             waiting = await self._wait(order, found)
             handfuls, available = waiting.handfuls, waiting.available
@@ -166,22 +177,24 @@ class Queues:
             if each.served not in errors:
                 each.served.begin_locks(each)
             else:
-                moved = Refused(errors[each.served], "the partition has moved")
+                moved = ApiError(errors[each.served], "the partition has moved")
                 refused[each.served.key] = each.served.closed or moved
         sent = [each for each in handfuls if each.served.key not in refused]
-        return Took(sent, refused, available, confirmed(said, results, errors))
+        return ShareFetchResult(sent, refused, available, confirmed(said, results, errors))
 
-    def _find(self, keys: Iterable[SharePartitionKey]) -> tuple[list[Served], dict[SharePartitionKey, Refused]]:
+    def _find(
+        self, keys: Iterable[SharePartitionKey]
+    ) -> tuple[list[SharePartition], dict[SharePartitionKey, ApiError]]:
         found, refused = [], {}
         for key in keys:
             try:
                 found.append(self.served(key))
-            except Refused as error:
+            except ApiError as error:
                 refused[key] = error
         return found, refused
 
-    async def _wait(self, order: Order, found: list[Served]) -> Waiting:
-        waiting = Waiting(order, found)
+    async def _wait(self, order: ShareFetch, found: list[SharePartition]) -> DelayedShareFetch:
+        waiting = DelayedShareFetch(order, found)
         self._anonymous -= 1
         number = order.wait_id or self._anonymous
         self._waiting[number] = waiting
@@ -214,7 +227,7 @@ class Queues:
             for key, served in list(self._served.items()):
                 quiet_s = self.clock.monotonic() - served.used_s
                 if not served.leads or (quiet_s > IDLE_S and served.is_idle):
-                    served.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, "nobody has asked for these jobs"))
+                    served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "nobody has asked for these jobs"))
                     del self._served[key]
 
     def configs_changed(self) -> None:
@@ -231,9 +244,9 @@ class Queues:
     async def stop(self) -> None:
         """End everything."""
         for served in self._served.values():
-            served.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
+            served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
         await self._tasks.stop()
 
-    def all(self) -> list[Served]:
+    def all(self) -> list[SharePartition]:
         """Return the jobs of all partitions that are loaded here."""
         return [served for served in self._served.values() if served.jobs is not None and served.leads]

@@ -5,27 +5,27 @@ from collections.abc import Iterable, Iterator
 
 from ottla.log.model import Offset
 
-from ..control.queue_messages import JobRange, Kept
+from ..control.queue_messages import StateBatch, StoredState
 
 
-class JobRanges:
+class StateBatches:
     """Sorted ranges that do not overlap. Offsets outside of them were never taken."""
 
-    def __init__(self, ranges: Iterable[JobRange] = ()) -> None:
-        self._ranges: list[JobRange] = list(ranges)
+    def __init__(self, ranges: Iterable[StateBatch] = ()) -> None:
+        self._ranges: list[StateBatch] = list(ranges)
 
-    def __iter__(self) -> Iterator[JobRange]:
+    def __iter__(self) -> Iterator[StateBatch]:
         return iter(self._ranges)
 
     def __len__(self) -> int:
         return len(self._ranges)
 
-    def put(self, new: JobRange) -> None:
+    def put(self, new: StateBatch) -> None:
         """Replace the state of some jobs. A range of jobs that were never taken removes them."""
         ranges = self._ranges
         at = bisect_left(ranges, new.first, key=_last)  # the first range that does not end before the new one
         end = at
-        pieces: list[JobRange] = []
+        pieces: list[StateBatch] = []
         if at and new.continues(ranges[at - 1]):
             at -= 1
             pieces.append(ranges[at])
@@ -33,7 +33,7 @@ class JobRanges:
             if ranges[end].first < new.first:
                 pieces.append(ranges[end].between(Offset(0), Offset(new.first - 1)))
             end += 1
-        if new.taking or new.state is not Kept.AVAILABLE or new.not_before_ms:
+        if new.taking or new.state is not StoredState.AVAILABLE or new.not_before_ms:
             pieces.append(new)
         if end > 0 and ranges[end - 1 : end] and ranges[end - 1].last > new.last >= ranges[end - 1].first:
             pieces.append(ranges[end - 1].between(Offset(new.last + 1), ranges[end - 1].last))
@@ -51,17 +51,17 @@ class JobRanges:
             ranges[0] = ranges[0].between(start, ranges[0].last)
 
 
-def _last(jobs: JobRange) -> Offset:
+def _last(jobs: StateBatch) -> Offset:
     return jobs.last
 
 
-def merged(ranges: Iterable[JobRange]) -> list[JobRange]:
+def merged(ranges: Iterable[StateBatch]) -> list[StateBatch]:
     """Return sorted ranges with equal neighbours joined."""
-    joined: list[JobRange] = []
+    joined: list[StateBatch] = []
     for each in ranges:
         if joined and each.continues(joined[-1]):
             before = joined[-1]
-            joined[-1] = JobRange(
+            joined[-1] = StateBatch(
                 before.first, each.last, each.state, each.taking, each.held, each.not_before_ms, each.uncounted
             )
         else:

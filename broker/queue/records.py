@@ -17,8 +17,19 @@ from typing import NamedTuple
 
 from ottla.log.model import LeaderEpoch, Offset
 
-from ..control.queue_messages import JobRange, Kept
-from ..coordinator.record_wire import BadRecord, Reader, compact_array, i8, i16, i32, i64, string, tags, uuid
+from ..control.queue_messages import StateBatch, StoredState
+from ..coordinator.record_wire import (
+    BadCoordinatorRecord,
+    RecordCursor,
+    compact_array,
+    i8,
+    i16,
+    i32,
+    i64,
+    string,
+    tags,
+    uuid,
+)
 from .share_states import SharePartitionKey
 
 _SNAPSHOT, _UPDATE = 0, 1
@@ -27,7 +38,7 @@ _FINISHED, _HELD, _NOT_BEFORE, _UNCOUNTED, _NUMBER, _WRITTEN = 0, 1000, 1001, 10
 _UNCHANGED = -1
 
 
-class Snapshot(NamedTuple):
+class ShareSnapshot(NamedTuple):
     """The whole state of a share partition. ``made_ms`` is the time of its birth, which names it for ever.
 
     ``leader_epoch`` is that of the last leader that loaded the state, and ``written_epoch`` that of the last one that
@@ -40,13 +51,13 @@ class Snapshot(NamedTuple):
     start: Offset
     made_ms: int
     written_ms: int
-    jobs: tuple[JobRange, ...]
+    jobs: tuple[StateBatch, ...]
     finished: int = 0
     number: int = 0
     written_epoch: LeaderEpoch = LeaderEpoch(-1)
 
 
-class Update(NamedTuple):
+class ShareUpdate(NamedTuple):
     """The changes since the last record. ``start`` is None if it is unchanged.
 
     If ``number`` is that of the record before, a leader has only loaded the state.
@@ -55,7 +66,7 @@ class Update(NamedTuple):
     snapshot_epoch: int
     leader_epoch: LeaderEpoch
     start: Offset | None
-    jobs: tuple[JobRange, ...]
+    jobs: tuple[StateBatch, ...]
     finished: int = 0
     number: int = 0
 
@@ -64,19 +75,19 @@ class StateRecord(NamedTuple):
     """A record with its key. The value None removes the state."""
 
     key: SharePartitionKey
-    value: Snapshot | Update | None
+    value: ShareSnapshot | ShareUpdate | None
 
 
 def encode_record(record: StateRecord) -> tuple[bytes, bytes | None]:
     """Return a record's key and value."""
     group, topic_id, partition = record.key
-    kind = _UPDATE if isinstance(record.value, Update) else _SNAPSHOT
+    kind = _UPDATE if isinstance(record.value, ShareUpdate) else _SNAPSHOT
     key = i16(kind) + string(group) + uuid(topic_id) + i32(partition)
     return key, None if record.value is None else _encode_value(record.value)
 
 
-def _encode_value(value: Snapshot | Update) -> bytes:
-    if isinstance(value, Snapshot):
+def _encode_value(value: ShareSnapshot | ShareUpdate) -> bytes:
+    if isinstance(value, ShareSnapshot):
         head = i32(value.state_epoch) + i32(value.leader_epoch) + i64(value.start)
         head += i64(value.made_ms) + i64(value.written_ms)
     else:
@@ -86,12 +97,12 @@ def _encode_value(value: Snapshot | Update) -> bytes:
         tagged[_FINISHED] = i32(min(value.finished, 2**31 - 1))
     if value.number:
         tagged[_NUMBER] = i64(value.number)
-    if isinstance(value, Snapshot) and value.written_epoch != value.leader_epoch:
+    if isinstance(value, ShareSnapshot) and value.written_epoch != value.leader_epoch:
         tagged[_WRITTEN] = i32(value.written_epoch)
     return i16(_VERSION) + i32(value.snapshot_epoch) + head + compact_array(value.jobs, _encode_range) + tags(tagged)
 
 
-def _encode_range(jobs: JobRange) -> bytes:
+def _encode_range(jobs: StateBatch) -> bytes:
     tagged = {}
     if jobs.held:
         tagged[_HELD] = i8(1)
@@ -103,28 +114,28 @@ def _encode_range(jobs: JobRange) -> bytes:
 
 
 def decode_record(key: bytes, value: bytes | None) -> StateRecord | None:
-    """Return the record, or None if a later release has written it. Raises BadRecord."""
-    reader = Reader(key)
+    """Return the record, or None if a later release has written it. Raises BadCoordinatorRecord."""
+    reader = RecordCursor(key)
     kind = reader.i16()
     if kind not in (_SNAPSHOT, _UPDATE):
         return None
     name = SharePartitionKey(reader.string(), reader.uuid(), reader.i32())
     if value is None:
         return StateRecord(name, None)
-    body = Reader(value)
+    body = RecordCursor(value)
     version = body.i16()
     if version != _VERSION:
-        raise BadRecord(f"the state of a share partition has version {version}, not {_VERSION}")
+        raise BadCoordinatorRecord(f"the state of a share partition has version {version}, not {_VERSION}")
     return StateRecord(name, _decode_snapshot(body) if kind == _SNAPSHOT else _decode_update(body))
 
 
-def _decode_snapshot(reader: Reader) -> Snapshot:
+def _decode_snapshot(reader: RecordCursor) -> ShareSnapshot:
     snapshot_epoch, state_epoch, leader_epoch = reader.i32(), reader.i32(), LeaderEpoch(reader.i32())
     start, made_ms, written_ms = Offset(reader.i64()), reader.i64(), reader.i64()
     jobs = tuple(reader.compact_array(lambda: _decode_range(reader)))
     tagged = reader.tags()
     written = LeaderEpoch(_number(tagged, _WRITTEN)) if _WRITTEN in tagged else leader_epoch
-    return Snapshot(
+    return ShareSnapshot(
         snapshot_epoch,
         state_epoch,
         leader_epoch,
@@ -138,21 +149,21 @@ def _decode_snapshot(reader: Reader) -> Snapshot:
     )
 
 
-def _decode_update(reader: Reader) -> Update:
+def _decode_update(reader: RecordCursor) -> ShareUpdate:
     snapshot_epoch, leader_epoch, start = reader.i32(), LeaderEpoch(reader.i32()), reader.i64()
     jobs = tuple(reader.compact_array(lambda: _decode_range(reader)))
     tagged = reader.tags()
     finished, number = _number(tagged, _FINISHED), _number(tagged, _NUMBER)
-    return Update(snapshot_epoch, leader_epoch, None if start < 0 else Offset(start), jobs, finished, number)
+    return ShareUpdate(snapshot_epoch, leader_epoch, None if start < 0 else Offset(start), jobs, finished, number)
 
 
-def _decode_range(reader: Reader) -> JobRange:
+def _decode_range(reader: RecordCursor) -> StateBatch:
     first, last, state, taking = Offset(reader.i64()), Offset(reader.i64()), reader.i8(), reader.i16()
-    if state not in set(Kept) or last < first:
-        raise BadRecord(f"jobs {first} to {last} have the unknown state {state}")
+    if state not in set(StoredState) or last < first:
+        raise BadCoordinatorRecord(f"jobs {first} to {last} have the unknown state {state}")
     tagged = reader.tags()
     held, not_before_ms, uncounted = (_number(tagged, tag) for tag in (_HELD, _NOT_BEFORE, _UNCOUNTED))
-    return JobRange(first, last, Kept(state), taking, bool(held), not_before_ms, uncounted)
+    return StateBatch(first, last, StoredState(state), taking, bool(held), not_before_ms, uncounted)
 
 
 def _number(tagged: dict[int, bytes], tag: int) -> int:

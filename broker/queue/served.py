@@ -12,18 +12,19 @@ from typing import NamedTuple, Protocol
 
 import structlog
 
-from ottla.log.environment.chance import Chance
+from ottla.broker.errors import ApiError
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ..concurrency.background_tasks import BackgroundTasks
-from ..control.queue_messages import LoadState, SharePartitionKey, StateOperation, StateResult, WriteState
-from ..replication.replica import Refused, Replica
-from .job import Settled, Taken
-from .jobs import Jobs
+from ..control.queue_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
+from ..replication.replica import Replica
+from .job import AcknowledgeType, AcquiredRange
+from .jobs import InFlightRecords
 from .limits import ShareLimits
-from .stored_jobs import StoredJobs
+from .stored_jobs import ShareLogReader
 
 log = structlog.get_logger(__name__)
 
@@ -34,38 +35,38 @@ LOOK_AGAIN_S = 1.0
 _FINAL = frozenset({ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_STATE_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND})
 
 
-class Hungry(Protocol):
+class FetchWaiter(Protocol):
     """A request that waits for jobs."""
 
-    def feed(self, served: "Served") -> None:
+    def feed(self, served: "SharePartition") -> None:
         """Take jobs, since there are some. The request then waits nowhere any more."""
 
-    def ended(self, served: "Served", refused: Refused) -> None:
+    def ended(self, served: "SharePartition", refused: ApiError) -> None:
         """The partition has another leader, or the group is gone."""
 
 
-class Handful(NamedTuple):
+class AcquiredRecords(NamedTuple):
     """Jobs that a worker gets once the taking is committed."""
 
-    served: "Served"
-    taken: list[Taken]
+    served: "SharePartition"
+    taken: list[AcquiredRange]
     batches: list[bytes]
 
 
-class Parts(NamedTuple):
-    """The parts that every ``Served`` of a broker needs.
+class SharePartitionContext(NamedTuple):
+    """The parts that every ``SharePartition`` of a broker needs.
 
     ``carry_out`` asks a keeper, and ``bury`` writes the dead letter of a job whose death is committed.
     """
 
     carry_out: Callable[[StateOperation], Awaitable[StateResult]]
-    bury: "Callable[[Served, Offset], Awaitable[None]]"
+    bury: "Callable[[SharePartition, Offset], Awaitable[None]]"
     clock: Clock
-    chance: Chance
+    chance: RandomSource
     tasks: BackgroundTasks
 
 
-class Served:
+class SharePartition:
     """``jobs`` is None while the group's progress is being loaded. ``limits`` returns the group's present configs."""
 
     def __init__(
@@ -73,18 +74,18 @@ class Served:
         key: SharePartitionKey,
         replica: Replica,
         limits: Callable[[], ShareLimits],
-        parts: Parts,
+        parts: SharePartitionContext,
         counts: Counter[str] | None = None,
     ) -> None:
         self.key = key
         self.replica = replica
         self.epoch = replica.leader_epoch
         self.limits = limits
-        self.jobs: Jobs | None = None
+        self.jobs: InFlightRecords | None = None
         self.made_ms = 0
-        self.closed: Refused | None = None
+        self.closed: ApiError | None = None
         self.used_s = parts.clock.monotonic()
-        self.stored = StoredJobs(replica)
+        self.stored = ShareLogReader(replica)
         self.committed_start: Offset | None = None  # all jobs below it are finished for good; None while loading
         self._parts = parts
         self._counts = counts
@@ -93,7 +94,7 @@ class Served:
         self._promises: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._writing = False
         self._on_its_way = 0  # number of the write that is not committed yet
-        self._hungry: dict[Hungry, None] = {}
+        self._hungry: dict[FetchWaiter, None] = {}
         self._burying: set[Offset] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
@@ -115,7 +116,7 @@ class Served:
     # --- loading -----------------------------------------------------------------------------------------------------
 
     async def _load(self) -> None:
-        stored = await self._insist(LoadState(self.key, self.epoch))
+        stored = await self._insist(ReadState(self.key, self.epoch))
         if stored is None:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
@@ -124,7 +125,7 @@ class Served:
             end = self.replica.log.end_offset_for_epoch(stored.written_epoch)
             cut = None if end is None else end.offset
         start = stored.start if cut is None else min(stored.start, cut)
-        jobs = Jobs(start, self.limits, lambda: self._parts.chance.randbelow(1000) / 1000, self._counts)
+        jobs = InFlightRecords(start, self.limits, lambda: self._parts.chance.randbelow(1000) / 1000, self._counts)
         jobs.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
         self.jobs, self.committed_start = jobs, start
@@ -140,8 +141,8 @@ class Served:
         self._bury(list(jobs.dying))
         self.settled()
 
-    async def loaded(self) -> Jobs:
-        """Return the jobs once they are loaded. Raises Refused."""
+    async def loaded(self) -> InFlightRecords:
+        """Return the jobs once they are loaded. Raises ApiError."""
         await self._loaded.wait()
         if self.closed is not None:
             raise self.closed
@@ -154,7 +155,7 @@ class Served:
         while self.leads:
             try:
                 result = await self._parts.carry_out(operation)
-            except Refused as refused:
+            except ApiError as refused:
                 problem = str(refused)
             else:
                 if result.error is ErrorCode.NONE:
@@ -167,16 +168,16 @@ class Served:
                 log.warning("queue.keeper_silent", partition=str(self.replica.name), problem=problem)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_S_MAX)
-        self.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
+        self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
         return None
 
     def _close_for(self, result: StateResult) -> None:
         if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
-            self.close(Refused(ErrorCode.GROUP_ID_NOT_FOUND, result.message))
+            self.close(ApiError(ErrorCode.GROUP_ID_NOT_FOUND, result.message))
         else:
-            self.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, result.message))
+            self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, result.message))
 
-    def close(self, refused: Refused) -> None:
+    def close(self, refused: ApiError) -> None:
         """End this, and everything that waits here, with an error."""
         if self.closed is not None:
             return
@@ -196,13 +197,13 @@ class Served:
 
     # --- waiting requests --------------------------------------------------------------------------------------------
 
-    def await_jobs(self, hungry: Hungry) -> None:
+    def await_jobs(self, hungry: FetchWaiter) -> None:
         """Feed ``hungry`` when there is a job, after those that came before."""
         if not self._hungry:
             self.replica.watch(self)
         self._hungry[hungry] = None
 
-    def forget(self, hungry: Hungry) -> None:
+    def forget(self, hungry: FetchWaiter) -> None:
         """Feed a request no more."""
         self._hungry.pop(hungry, None)
         if not self._hungry:
@@ -211,7 +212,7 @@ class Served:
     def readable(self, replica: Replica) -> None:
         """See replica.Reader."""
         if not self.leads:
-            self.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
+            self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
         else:
             self._feed()
 
@@ -226,7 +227,7 @@ class Served:
             next(iter(self._hungry)).feed(self)
 
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
-        """Look into the log if needed, and return whether there is a job. See ``StoredJobs.look``."""
+        """Look into the log if needed, and return whether there is a job. See ``ShareLogReader.look``."""
         jobs, limits = self.jobs, self.limits()
         if jobs is None or self.replica.name.topic in limits.paused:
             return False
@@ -237,7 +238,7 @@ class Served:
         now_ms, committed = self.clock.now_ms(), limits.isolation_committed
         try:
             more = self.stored.look(jobs, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
-        except Refused as refused:
+        except ApiError as refused:
             log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
             asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._feed)
             return is_available
@@ -251,10 +252,10 @@ class Served:
 
     def take(
         self, member: str, count: int, max_bytes: int, *, careful: bool = False, whole_batches: bool = False
-    ) -> Handful | None:
-        """Take up to ``count`` jobs that are available now. Send them after ``committed``. Raises Refused.
+    ) -> AcquiredRecords | None:
+        """Take up to ``count`` jobs that are available now. Send them after ``committed``. Raises ApiError.
 
-        ``careful`` is explained at ``Jobs.take``. With ``whole_batches``, a few jobs more may complete a batch.
+        ``careful`` is explained at ``InFlightRecords.take``. With ``whole_batches``, a few jobs more may complete a batch.
         """
         batch_end = self.stored.end_of_batch if whole_batches else None
         self.used_s = self.clock.monotonic()
@@ -263,7 +264,7 @@ class Served:
             taken = self.jobs.take(member, count, careful=careful, batch_end=batch_end)
             try:
                 cut = self.stored.cut(taken, max_bytes)
-            except Refused:
+            except ApiError:
                 self.jobs.untake(taken)
                 raise
             self.jobs.untake(cut.surplus)
@@ -271,7 +272,7 @@ class Served:
                 self.jobs.removed(offset)
             self.settled()
             if cut.taken:
-                return Handful(self, cut.taken, cut.batches)
+                return AcquiredRecords(self, cut.taken, cut.batches)
         return None
 
     def settled(self) -> None:
@@ -281,17 +282,17 @@ class Served:
         if self._hungry:
             self._feed()
 
-    def give_back(self, handful: Handful) -> None:
+    def give_back(self, handful: AcquiredRecords) -> None:
         """Make jobs available again that no worker has got."""
         if self.jobs is None or not self.leads:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
         for each in handful.taken:
             for offset in map(Offset, range(each.first, each.last + 1)):
-                self.jobs.settle(offset, Settled.GIVE_BACK, now_s, now_ms, taking=each.taking)
+                self.jobs.settle(offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, taking=each.taking)
         self.settled()
 
-    def begin_locks(self, handful: Handful) -> None:
+    def begin_locks(self, handful: AcquiredRecords) -> None:
         """Begin the locks of jobs that are being sent."""
         assert self.jobs is not None
         self.jobs.begin_locks(handful.taken, self.clock.monotonic())
@@ -300,13 +301,13 @@ class Served:
     # --- writing -----------------------------------------------------------------------------------------------------
 
     async def committed(self) -> None:
-        """Return when everything that was decided until now is committed. Raises Refused."""
+        """Return when everything that was decided until now is committed. Raises ApiError."""
         promise = self.promise()
         if promise is not None:
             await promise
 
     def promise(self) -> "asyncio.Future[None] | None":
-        """Return a future for ``committed``, or None if everything is committed. Raises Refused, as the future does."""
+        """Return a future for ``committed``, or None if everything is committed. Raises ApiError, as the future does."""
         if self.closed is not None:
             raise self.closed
         assert self.jobs is not None
@@ -344,7 +345,7 @@ class Served:
         finally:
             self._writing = False
         if not self.leads:
-            self.close(Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
+            self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
 
     # --- dead letters ------------------------------------------------------------------------------------------------
 

@@ -18,23 +18,23 @@ class ShareSummary(NamedTuple):
     finished: int
 
 
-class Since(NamedTuple):
+class SinceTimestamp(NamedTuple):
     """The first record with this timestamp or a later one; if there is none, the end."""
 
     timestamp_ms: int
 
 
-Start = Offset | str | Since
+ShareStartPosition = Offset | str | SinceTimestamp
 """The place from which a group reads a partition: an offset, "earliest", "latest" or a time."""
 
 
-class ShareStates(Protocol):
+class Persister(Protocol):
     """Creates and removes the stored progress of share groups.
 
     All methods can be repeated. They raise ``replica.Refused`` if the answer is not certain; the caller tries again.
     """
 
-    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: Start) -> None:
+    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
         """Begin anew at ``start``.
 
         Everything of a lower state epoch is forgotten. A call with the present state epoch changes nothing.
@@ -50,4 +50,4 @@ class ShareStates(Protocol):
         """Return the end of the partition's committed records."""
 
 
-__all__ = ["SharePartitionKey", "ShareStates", "ShareSummary", "Since", "Start"]
+__all__ = ["SharePartitionKey", "Persister", "ShareSummary", "SinceTimestamp", "ShareStartPosition"]

@@ -4,36 +4,36 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.error_codes import ErrorCode
 
 from ..control.controller_channel import LinkLost
 from ..control.queue_messages import (
-    DropState,
-    ForgetJobs,
-    KeepStates,
-    MakeState,
+    DeleteState,
+    InitializeState,
+    ReadStateSummary,
     SharePartitionKey,
+    ShareStateRequest,
+    ShareStateResponse,
     StateOperation,
     StateResult,
-    StatesKept,
-    SummarizeState,
+    UnloadPartitionRequest,
 )
 from ..coordinator.placement import partition_of
-from ..replication.replica import Refused
-from .keeper import Keeper
-from .share_states import ShareSummary, Since, Start
+from .keeper import ShareCoordinator
+from .share_states import ShareStartPosition, ShareSummary, SinceTimestamp
 
 PLACES_MAX = 10_000
 """Places that are remembered. Each write asks for one here and at the keeper."""
 PAUSES_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 """Pauses between attempts, for example while the first use of a share group creates the topic of the keepers."""
-Ask = Callable[[BrokerId, KeepStates], Awaitable[object]]
+SendStateRequest = Callable[[BrokerId, ShareStateRequest], Awaitable[object]]
 """Asks another broker, or this one. Raises LinkLost."""
-Forget = Callable[[ForgetJobs], Awaitable[None]]
-"""Tells the partition's leader that it must forget jobs. Raises Refused."""
-FindStart = Callable[[SharePartitionKey, str | Since], Awaitable[Offset]]
-"""Returns the present offset of "earliest", "latest" or a time in a partition. Raises Refused."""
+UnloadPartition = Callable[[UnloadPartitionRequest], Awaitable[None]]
+"""Tells the partition's leader that it must forget jobs. Raises ApiError."""
+FindStart = Callable[[SharePartitionKey, str | SinceTimestamp], Awaitable[Offset]]
+"""Returns the present offset of "earliest", "latest" or a time in a partition. Raises ApiError."""
 
 
 @lru_cache(PLACES_MAX)
@@ -42,10 +42,12 @@ def place(key: SharePartitionKey, partitions: int) -> int:
     return partition_of(f"{key.group}:{key.topic_id}:{key.partition}", partitions)
 
 
-class RemoteStates:
-    """The progress of all share groups, as ``ShareStates`` describes it, and for the leaders of partitions."""
+class RemotePersister:
+    """The progress of all share groups, as ``Persister`` describes it, and for the leaders of partitions."""
 
-    def __init__(self, keeper: Keeper, ask: Ask, find_start: FindStart, forget: Forget) -> None:
+    def __init__(
+        self, keeper: ShareCoordinator, ask: SendStateRequest, find_start: FindStart, forget: UnloadPartition
+    ) -> None:
         self._keeper = keeper
         self._ask = ask
         self._find_start = find_start
@@ -54,11 +56,11 @@ class RemoteStates:
         self._sending: set[asyncio.Task[None]] = set()
 
     async def carry_out(self, operation: StateOperation) -> StateResult:
-        """Return the keeper's result. Errors are part of it. Raises Refused if no keeper can answer now."""
+        """Return the keeper's result. Errors are part of it. Raises ApiError if no keeper can answer now."""
         topic = await self._keeper.require_topic()
         leader = topic.partitions[place(operation.key, len(topic.partitions))].leader
         if leader is None:
-            raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition with the group's progress has no leader")
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition with the group's progress has no leader")
         result: asyncio.Future[StateResult] = asyncio.get_running_loop().create_future()
         waiting = self._next.get(leader)
         if waiting is None or operation.key in waiting:
@@ -81,31 +83,31 @@ class RemoteStates:
             del self._next[broker]
         futures = [future for _, future in waiting.values()]
         try:
-            answer = await self._ask(broker, KeepStates(tuple(operation for operation, _ in waiting.values())))
+            answer = await self._ask(broker, ShareStateRequest(tuple(operation for operation, _ in waiting.values())))
         except LinkLost as lost:
-            _fail(futures, Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)))
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)))
             return
         except asyncio.CancelledError:
-            _fail(futures, Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node is stopping"))
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node is stopping"))
             raise
-        if not isinstance(answer, StatesKept) or len(answer.results) != len(futures):
-            _fail(futures, Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the keeper answered {answer}"[:300]))
+        if not isinstance(answer, ShareStateResponse) or len(answer.results) != len(futures):
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the keeper answered {answer}"[:300]))
             return
         for future, result in zip(futures, answer.results, strict=True):
             if not future.done():
                 future.set_result(result)
 
-    async def answer(self, asked: KeepStates) -> StatesKept:
+    async def answer(self, asked: ShareStateRequest) -> ShareStateResponse:
         """Answer another broker, or this one, about the states that this broker keeps."""
         topic = self._keeper.topic
         if topic is None:
             missing = StateResult(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node does not know the topic yet")
-            return StatesKept((missing,) * len(asked.operations))
+            return ShareStateResponse((missing,) * len(asked.operations))
         by_partition: dict[int, list[int]] = {}
         for index, operation in enumerate(asked.operations):
             by_partition.setdefault(place(operation.key, len(topic.partitions)), []).append(index)
         if len(by_partition) == 1:  # the usual case, which needs no tasks
-            return StatesKept(await self._keeper.answer(next(iter(by_partition)), asked.operations))
+            return ShareStateResponse(await self._keeper.answer(next(iter(by_partition)), asked.operations))
         answers = await asyncio.gather(
             *(
                 self._keeper.answer(number, tuple(asked.operations[index] for index in indexes))
@@ -115,47 +117,47 @@ class RemoteStates:
         results: dict[int, StateResult] = {}
         for indexes, answer in zip(by_partition.values(), answers, strict=True):
             results.update(zip(indexes, answer, strict=True))
-        return StatesKept(tuple(results[index] for index in range(len(asked.operations))))
+        return ShareStateResponse(tuple(results[index] for index in range(len(asked.operations))))
 
     # --- for the coordinator of a group ------------------------------------------------------------------------------
 
-    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: Start) -> None:
-        """See ShareStates.initialize."""
+    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
+        """See Persister.initialize."""
         if not isinstance(start, int):
             start = await self._find_start(key, start)
-        made = await self.patiently(MakeState(key, state_epoch, start))
+        made = await self.patiently(InitializeState(key, state_epoch, start))
         _check(made)
         if made.leader_epoch >= 0:
-            await self.forget(ForgetJobs(key, state_epoch, made.leader_epoch))
+            await self.forget(UnloadPartitionRequest(key, state_epoch, made.leader_epoch))
 
     async def delete(self, key: SharePartitionKey, state_epoch: int) -> None:
-        """See ShareStates.delete."""
-        dropped = await self.patiently(DropState(key, state_epoch))
+        """See Persister.delete."""
+        dropped = await self.patiently(DeleteState(key, state_epoch))
         _check(dropped)
-        await self.forget(ForgetJobs(key, state_epoch + 1, dropped.leader_epoch))
+        await self.forget(UnloadPartitionRequest(key, state_epoch + 1, dropped.leader_epoch))
 
     async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
-        """See ShareStates.summary."""
-        result = await self.patiently(SummarizeState(key))
+        """See Persister.summary."""
+        result = await self.patiently(ReadStateSummary(key))
         if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         _check(result)
         return ShareSummary(result.state_epoch, result.start, result.finished)
 
     async def patiently(self, operation: StateOperation) -> StateResult:
-        """Carry out an operation, and wait a moment for a keeper that is just beginning. Raises Refused."""
+        """Carry out an operation, and wait a moment for a keeper that is just beginning. Raises ApiError."""
         for pause_s in PAUSES_S:
             try:
                 result = await self.carry_out(operation)
                 if not result.error.retriable:
                     return result
-            except Refused:
+            except ApiError:
                 pass
             await asyncio.sleep(pause_s)
         return await self.carry_out(operation)
 
     async def end(self, key: SharePartitionKey) -> Offset:
-        """See ShareStates.end."""
+        """See Persister.end."""
         return await self._find_start(key, "latest")
 
     async def stop(self) -> None:
@@ -167,10 +169,10 @@ class RemoteStates:
 
 def _check(result: StateResult) -> None:
     if result.error is not ErrorCode.NONE:
-        raise Refused(result.error, result.message)
+        raise ApiError(result.error, result.message)
 
 
-def _fail(futures: "list[asyncio.Future[StateResult]]", error: Refused) -> None:
+def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None:
     for future in futures:
         if not future.done():
             future.set_exception(error)

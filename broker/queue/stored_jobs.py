@@ -5,18 +5,20 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import NamedTuple
 
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_format import Record
 from ottla.log.batch.rebuilding import decompressed, rebuilt
-from ottla.log.batch.record_decoder import Columns, decode_records
+from ottla.log.batch.record_decoder import DecodedColumns, decode_records
 from ottla.log.batch.record_spans import RecordSpan, record_spans
-from ottla.log.batch.records import Record, RecordBatch, whole_batches_in
+from ottla.log.batch.records import RecordBatch, whole_batches_in
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import DELIVER_AT
 
-from ..replication.replica import Refused, Replica
-from .job import Taken
-from .jobs import Jobs
+from ..replication.replica import Replica
+from .job import AcquiredRange
+from .jobs import InFlightRecords
 
 LOOK_BYTES = 256 << 10
 LOOKS_MAX = 8
@@ -60,22 +62,22 @@ def _delta(span: RecordSpan) -> int:
     return span.offset_delta
 
 
-class Cut(NamedTuple):
+class SlicedBatches(NamedTuple):
     """The batches for a worker. ``surplus`` found no room, and the records of ``gone`` were removed from the log."""
 
     batches: list[bytes]
-    taken: list[Taken]
-    surplus: list[Taken]
+    taken: list[AcquiredRange]
+    surplus: list[AcquiredRange]
     gone: list[Offset]
 
-    def add(self, jobs: Taken) -> None:
+    def add(self, jobs: AcquiredRange) -> None:
         """Add jobs whose records are in the batches."""
         if self.taken and jobs.continues(self.taken[-1]):
-            jobs = Taken(self.taken.pop().first, *jobs[1:])
+            jobs = AcquiredRange(self.taken.pop().first, *jobs[1:])
         self.taken.append(jobs)
 
 
-class StoredJobs:
+class ShareLogReader:
     """The records of one partition, on its leader."""
 
     def __init__(self, replica: Replica) -> None:
@@ -84,12 +86,12 @@ class StoredJobs:
         self._window_bytes = 0
         self._bases: list[Offset] = []  # of the window, sorted
 
-    def look(self, jobs: Jobs, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
+    def look(self, jobs: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Look at further records until there is a job. Returns whether it is worth to look again later.
 
         If there are fewer new jobs than ``wanted``, further ones are looked for, up to ``max_bytes`` of records.
         With ``committed``, records of open transactions are left for later, and those of aborted ones are no jobs.
-        Raises Refused.
+        Raises ApiError.
         """
         log = self._replica.log
         high_watermark = self._replica.high_watermark
@@ -113,12 +115,12 @@ class StoredJobs:
         except LogError as error:
             if isinstance(error, CorruptLog):
                 self._replica.on_suspicion(self._replica, offset)
-            raise Refused(ErrorCode.named(error.code), str(error)) from error
+            raise ApiError(ErrorCode.named(error.code), str(error)) from error
         except OSError as error:
             message = f"{self._replica.name} cannot be read: {error}"
-            raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, message) from error
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, message) from error
 
-    def _add(self, jobs: Jobs, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
+    def _add(self, jobs: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
         aborted = self._replica.log.aborted_in(start, data) if committed else []
         for batch in whole_batches_in(data):
             if batch.next_offset <= start:
@@ -158,13 +160,13 @@ class StoredJobs:
             self._window_bytes -= len(parsed.data)
             del self._bases[bisect_left(self._bases, base)]
 
-    def _corrupt(self, batch: RecordBatch, error: Exception) -> Refused:
+    def _corrupt(self, batch: RecordBatch, error: Exception) -> ApiError:
         self._replica.on_suspicion(self._replica, batch.base_offset)
         message = f"the batch with offsets {batch.base_offset} to {batch.last_offset} cannot be read: {error}"
-        return Refused(ErrorCode.CORRUPT_MESSAGE, message)
+        return ApiError(ErrorCode.CORRUPT_MESSAGE, message)
 
     def _batch_with(self, offset: Offset) -> _Parsed | None:
-        """Return the batch that contains an offset, or None if it was removed. Raises Refused."""
+        """Return the batch that contains an offset, or None if it was removed. Raises ApiError."""
         at = bisect_right(self._bases, offset) - 1
         if at >= 0 and offset <= (parsed := self._window[self._bases[at]]).batch.last_offset:
             return parsed
@@ -177,23 +179,23 @@ class StoredJobs:
         return self._parse(found)
 
     def record(self, offset: Offset) -> Record | None:
-        """Return the record at an offset, or None if it was removed. Raises Refused."""
+        """Return the record at an offset, or None if it was removed. Raises ApiError."""
         parsed = self._batch_with(offset)
         return None if parsed is None else next((r for r in parsed.batch.records() if r.offset == offset), None)
 
     def timestamp_ms(self, offset: Offset) -> int | None:
-        """Return the time of the batch that contains an offset, or None if there is none. Raises Refused."""
+        """Return the time of the batch that contains an offset, or None if there is none. Raises ApiError."""
         if not self._replica.log.log_start_offset <= offset < self._replica.high_watermark:
             return None
         found = next(whole_batches_in(self._read(offset, 1, self._replica.high_watermark)), None)
         return None if found is None else found.base_timestamp
 
-    def cut(self, taken: Sequence[Taken], max_bytes: int) -> Cut:
-        """Return the batches with these jobs, which are sorted, and with no others. Raises Refused.
+    def cut(self, taken: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
+        """Return the batches with these jobs, which are sorted, and with no others. Raises ApiError.
 
         They have at most ``max_bytes``, or one larger job.
         """
-        result = Cut([], [], [], [])
+        result = SlicedBatches([], [], [], [])
         left = list(reversed(taken))
         size = 0
         while left and not result.surplus:
@@ -220,12 +222,12 @@ class StoredJobs:
         return result
 
     def end_of_batch(self, offset: Offset) -> Offset:
-        """Return the first offset behind the batch that contains this one. Raises Refused."""
+        """Return the first offset behind the batch that contains this one. Raises ApiError."""
         parsed = self._batch_with(offset)
         return Offset(offset + 1) if parsed is None else parsed.batch.next_offset
 
 
-def _cut_off(left: list[Taken], last: Offset) -> list[Taken]:
+def _cut_off(left: list[AcquiredRange], last: Offset) -> list[AcquiredRange]:
     """Remove the jobs up to ``last`` from a list whose first ones are at its end, and return them."""
     jobs = []
     while left and left[-1].first <= last:
@@ -237,7 +239,7 @@ def _cut_off(left: list[Taken], last: Offset) -> list[Taken]:
     return jobs
 
 
-def _cut_one(result: Cut, parsed: _Parsed, taken: Sequence[Taken], size: int, max_bytes: int) -> int:
+def _cut_one(result: SlicedBatches, parsed: _Parsed, taken: Sequence[AcquiredRange], size: int, max_bytes: int) -> int:
     """Add the part of a batch with these jobs to the result, which has ``size`` bytes. Returns its new size."""
     spans: list[RecordSpan] = []
     for number, jobs in enumerate(taken):
@@ -266,7 +268,7 @@ def _cut_one(result: Cut, parsed: _Parsed, taken: Sequence[Taken], size: int, ma
     return size
 
 
-def _close(result: Cut, parsed: _Parsed, spans: list[RecordSpan]) -> None:
+def _close(result: SlicedBatches, parsed: _Parsed, spans: list[RecordSpan]) -> None:
     """Add a batch with these records to the result."""
     if not spans:
         return
@@ -276,7 +278,7 @@ def _close(result: Cut, parsed: _Parsed, spans: list[RecordSpan]) -> None:
         result.batches.append(rebuilt(parsed.batch, parsed.data, spans, compressed=False))
 
 
-def _delayed(parsed: _Parsed, columns: Columns) -> dict[Offset, int]:
+def _delayed(parsed: _Parsed, columns: DecodedColumns) -> dict[Offset, int]:
     """Return the records with a time before which nobody may get them, and these times."""
     if DELIVER_AT.encode() not in parsed.data:
         return {}

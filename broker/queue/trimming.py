@@ -4,24 +4,25 @@ import asyncio
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.queue_configs import RETENTION_GROUPS, groups_of
 
 from ..control.queue_messages import SharePartitionKey
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .queues import Queues
+from .queues import SharePartitionManager
 
 log = structlog.get_logger(__name__)
 
 TRIM_S = 10.0
 
 
-class Trimming:
+class ConsumedRetention:
     """Looks at the partitions that this node leads. A group whose progress is not known keeps everything."""
 
-    def __init__(self, manager: ReplicaManager, queues: Queues) -> None:
+    def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager
         self._queues = queues
 
@@ -38,7 +39,7 @@ class Trimming:
             for number in range(len(topic.partitions)) if groups else ():
                 try:
                     replica = self._manager.require(topic.topic_id, number)
-                except Refused:
+                except ApiError:
                     continue
                 if replica.leader is not None and not replica.log.config.is_restoring:
                     self._trim(replica, groups)
@@ -48,7 +49,7 @@ class Trimming:
         for group in groups:
             try:
                 served = self._queues.served(SharePartitionKey(group, replica.topic_id, replica.partition))
-            except Refused:  # the group has no progress here yet, or this node has just stopped leading
+            except ApiError:  # the group has no progress here yet, or this node has just stopped leading
                 return
             if served.committed_start is None:
                 return
@@ -58,6 +59,6 @@ class Trimming:
             return
         try:
             replica.delete_below(end)
-        except Refused as refused:
+        except ApiError as refused:
             if refused.error is not ErrorCode.NOT_LEADER_OR_FOLLOWER:
                 log.warning("queue.not_trimmed", partition=str(replica.name), problem=str(refused))

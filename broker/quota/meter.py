@@ -5,7 +5,7 @@ from typing import NamedTuple
 from ottla.raft.metadata.security.quotas import CONNECTIONS, NO_QUOTAS, REQUESTS, Quotas
 
 from .allowance import Allowance
-from .precedence import Found, quota_of, quota_of_address
+from .precedence import AppliedQuota, quota_of, quota_of_address
 
 IDLE_S = 3_600.0
 """The allowance of a client that used nothing for so long is forgotten. It is full by then, in all likelihood."""
@@ -18,12 +18,12 @@ class _Key(NamedTuple):
     client: str | None
 
 
-class Meter:
+class QuotaManager:
     """The quotas and their use. While no quota ``is_set``, callers need not count anything."""
 
     def __init__(self) -> None:
         self._quotas: Quotas = NO_QUOTAS
-        self._found: dict[_Key, Found | None] = {}
+        self._found: dict[_Key, AppliedQuota | None] = {}
         self._allowances: dict[_Key, Allowance] = {}  # those that were used last are at the end
         self.is_set = False
         self.counts_time = False  # a quota limits the processor's time

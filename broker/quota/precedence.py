@@ -2,10 +2,10 @@
 
 from typing import NamedTuple
 
-from ottla.raft.metadata.security.quotas import ANY, Entity, Quotas
+from ottla.raft.metadata.security.quotas import ANY, QuotaEntity, Quotas
 
 
-class Found(NamedTuple):
+class AppliedQuota(NamedTuple):
     """A limit, and the user and client id that it is for. Clients with the same ones share the allowance."""
 
     limit: float
@@ -13,7 +13,7 @@ class Found(NamedTuple):
     client: str | None
 
 
-def quota_of(quotas: Quotas, name: str, user: str, client: str) -> Found | None:
+def quota_of(quotas: Quotas, name: str, user: str, client: str) -> AppliedQuota | None:
     """Return the first of these quotas that is set, in Kafka's order.
 
     1. this user and client id; 2. this user and any client id; 3. this user; 4. any user and this client id;
@@ -22,11 +22,11 @@ def quota_of(quotas: Quotas, name: str, user: str, client: str) -> Found | None:
     for entity, of_user, of_client in _candidates(user, client):
         limit = quotas.get(entity, {}).get(name)
         if limit is not None:
-            return Found(limit, user if of_user else None, client if of_client else None)
+            return AppliedQuota(limit, user if of_user else None, client if of_client else None)
     return None
 
 
-def _candidates(user: str, client: str) -> tuple[tuple[Entity, bool, bool], ...]:
+def _candidates(user: str, client: str) -> tuple[tuple[QuotaEntity, bool, bool], ...]:
     return (
         ((("client-id", client), ("user", user)), True, True),
         ((("client-id", ANY), ("user", user)), True, True),

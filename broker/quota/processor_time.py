@@ -6,7 +6,7 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 
-class ProcessorTime(Generic[T]):
+class CpuTime(Generic[T]):
     """Awaits ``work``. Afterwards ``spent_s`` has the time of its steps, without what it has waited for.
 
     ``now_s`` is the processor's time of this thread.

@@ -17,6 +17,7 @@ import structlog
 from ottla.log.environment.ticks import next_tick
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerEpoch, TopicIdPartition, TopicPartition
+from ottla.protocol.features import REPLICA_RETURN_LEVEL
 from ottla.raft.metadata.commands import ReplicasReturn
 from ottla.raft.metadata.levels import level_to_use
 
@@ -25,8 +26,7 @@ from .replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 
-LEVEL = 2
-"""The cluster's level from which on a replica can return without a restart of its node."""
+
 LOOK_S = 1.0
 SUBMIT_S = 10.0
 TIMES_MAX = 3
@@ -50,7 +50,7 @@ class DamagedReplicas:
             offline = self._manager.offline
             self._set_aside &= offline.keys()
             for key, error in list(offline.items()):
-                if isinstance(error, CorruptLog) and level_to_use(self._manager.image) >= LEVEL:
+                if isinstance(error, CorruptLog) and level_to_use(self._manager.image) >= REPLICA_RETURN_LEVEL:
                     try:
                         await self._bring_back(key, error, epoch)
                     except (ControllerUnavailable, LogError, OSError) as problem:

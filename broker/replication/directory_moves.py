@@ -14,7 +14,7 @@ import structlog
 from ottla.log.directory.directories import LogDirectories
 from ottla.log.directory.log_move import LogMove, MoveUnwanted
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import LogError
 from ottla.log.model import Offset
@@ -29,7 +29,7 @@ RETRY_S = 0.1
 
 
 @dataclass(slots=True, eq=False)
-class Wish:
+class RequestedMove:
     """A replica is to be in ``target``. ``move`` is None while it waits for other replicas."""
 
     replica: Replica
@@ -52,16 +52,16 @@ class Wish:
 class DirectoryMoves:
     """The moves of one broker. ``problems`` has the reason for each replica whose last move has failed."""
 
-    def __init__(self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, chance: Chance) -> None:
+    def __init__(self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, chance: RandomSource) -> None:
         self.logs = logs
         self.problems: WeakKeyDictionary[Replica, str] = WeakKeyDictionary()
         self._manager = manager
         self._storage = storage
         self._chance = chance
-        self._wishes: dict[Replica, Wish] = {}
+        self._wishes: dict[Replica, RequestedMove] = {}
         self._wished = asyncio.Event()
 
-    def pending(self, replica: Replica) -> Wish | None:
+    def pending(self, replica: Replica) -> RequestedMove | None:
         """Return the replica's move if it waits or copies."""
         wish = self._wishes.get(replica)
         return None if wish is None or (wish.move is not None and wish.move.has_switched) else wish
@@ -73,7 +73,7 @@ class DirectoryMoves:
             return
         self._wishes.pop(replica, None)
         if target is not self.logs.home_of(replica.name):
-            self._wishes[replica] = Wish(replica, target)
+            self._wishes[replica] = RequestedMove(replica, target)
             self._wished.set()
 
     async def run(self) -> None:
@@ -89,12 +89,12 @@ class DirectoryMoves:
             while self._wishes:
                 await self._fulfil(next(iter(self._wishes.values())))
 
-    def _is_wanted(self, wish: Wish) -> bool:
+    def _is_wanted(self, wish: RequestedMove) -> bool:
         manager, replica = self._manager, wish.replica
         in_service = manager.active and manager.high_watermark_of(replica.log) is not None
         return in_service and self._wishes.get(replica) is wish
 
-    async def _fulfil(self, wish: Wish) -> None:
+    async def _fulfil(self, wish: RequestedMove) -> None:
         replica = wish.replica
         about = {"partition": str(replica.name), "to": str(wish.target.path)}
         try:
@@ -117,7 +117,7 @@ class DirectoryMoves:
         except OSError as error:  # the next start tries again
             log.warning("move.files_not_deleted", problem=str(error), **about)
 
-    async def _move(self, wish: Wish) -> None:
+    async def _move(self, wish: RequestedMove) -> None:
         manager, replica = self._manager, wish.replica
         move = wish.move = LogMove(
             self.logs,

@@ -1,14 +1,15 @@
 """Reads from followers (KIP-392): a leader names an in-sync follower in the consumer's rack, which then serves it."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchResult
+from ottla.protocol.fetch import FetchPartition, FetchResult
 from ottla.raft.metadata.image import MetadataImage
 
 from .partition_leader import PartitionLeader
-from .partition_reads import Answer, check_position, read_data, refusal, with_transactions
-from .replica import Refused, Replica
+from .partition_reads import PartitionRead, check_position, read_data, refusal, with_transactions
+from .replica import Replica
 
 
 def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, rack: str) -> BrokerId | None:
@@ -31,7 +32,7 @@ def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, 
 
 def read_as_follower(
     replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
-) -> Answer:
+) -> PartitionRead:
     """Read a partition as its follower, up to the high watermark known here.
 
     If ``committed`` is true, the records end below the last stable offset that follows from it.
@@ -45,7 +46,7 @@ def read_as_follower(
     try:
         _check(replica, asked)
         data = read_data(replica, asked, max_bytes, limit, skips_empty)
-    except Refused as refused:
+    except ApiError as refused:
         return refusal(replica, asked, refused.error, str(refused)), b""
     except LogError as error:
         return refusal(replica, asked, ErrorCode.named(error.code), str(error)), b""
@@ -67,14 +68,16 @@ def read_as_follower(
 def _check(replica: Replica, asked: FetchPartition) -> None:
     epoch = asked.current_leader_epoch
     if replica.known_leader is None:
-        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is not followed by this broker")
+        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is not followed by this broker")
     if epoch is not None and epoch < replica.leader_epoch:
-        raise Refused(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
+        raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
     if epoch is not None and epoch > replica.leader_epoch:
-        raise Refused(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
+        raise ApiError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
     if asked.fetch_offset > replica.log.log_end_offset:
-        raise Refused(ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} does not reach this offset on this follower yet")
+        raise ApiError(
+            ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} does not reach this offset on this follower yet"
+        )
     # Above the high watermark known here, this log may still be truncated, so a difference proves nothing about the
     # consumer.
     if asked.fetch_offset <= replica.high_watermark and check_position(replica, asked) is not None:
-        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} differs on this follower: ask its leader")
+        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} differs on this follower: ask its leader")

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ottla.raft.metadata.image import Partition, Topic
 
 
-class Place(NamedTuple):
+class NamedPartition(NamedTuple):
     """A partition by the name of its topic, which may be another topic in a newer image."""
 
     topic: str
@@ -37,7 +37,7 @@ class UnappliedPartitions:
     """
 
     def __init__(self) -> None:
-        self._places: dict[Place, None] = {}
+        self._places: dict[NamedPartition, None] = {}
 
     def __len__(self) -> int:
         return len(self._places)
@@ -49,16 +49,16 @@ class UnappliedPartitions:
             as_before = known.partitions
         for number, state in enumerate(topic.partitions):
             if number >= len(as_before) or as_before[number] is not state:
-                self._places[Place(topic.name, number)] = None
+                self._places[NamedPartition(topic.name, number)] = None
 
-    def take(self, count: int) -> list[Place]:
+    def take(self, count: int) -> list[NamedPartition]:
         """Remove up to ``count`` partitions, and return them."""
         taken = list(islice(self._places, count))
         for place in taken:
             del self._places[place]
         return taken
 
-    def discard(self, place: Place) -> bool:
+    def discard(self, place: NamedPartition) -> bool:
         """Remove one partition. Returns whether it was there."""
         waited = place in self._places
         self._places.pop(place, None)

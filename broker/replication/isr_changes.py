@@ -30,7 +30,7 @@ IDLE_S = 1.0
 """The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""
 
 
-class IsrKeeper:
+class AlterPartitionManager:
     """Shrinks and expands the ISR of all partitions that this broker leads. The quorum compares and sets (KIP-497)."""
 
     def __init__(

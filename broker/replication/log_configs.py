@@ -26,14 +26,14 @@ _NEGATIVE, _LARGEST = range(-LONG_MAX - 1, 0), range(LONG_MAX, LONG_MAX + 1)
 _NO_LIMIT = {"retention.ms": _NEGATIVE, "retention.bytes": _NEGATIVE, "flush.messages": _LARGEST, "flush.ms": _LARGEST}
 
 
-class Setting(NamedTuple):
+class EffectiveConfig(NamedTuple):
     """An effective config value. ``source`` is where it was set: ``topic``, ``broker``, ``cluster`` or ``default``."""
 
     value: str
     source: str
 
 
-def topic_settings(image: MetadataImage, topic: Topic, broker: BrokerId) -> dict[str, Setting]:
+def topic_settings(image: MetadataImage, topic: Topic, broker: BrokerId) -> dict[str, EffectiveConfig]:
     """Return all effective configs of a topic on ``broker``, by name. Those of later levels are left out."""
     return {name: _topic_setting(image, topic, broker, name) for name in sorted(tables_at(level_to_use(image)).topic)}
 
@@ -53,24 +53,24 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
     return LogConfig(**fields)
 
 
-def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: str) -> Setting:
+def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: str) -> EffectiveConfig:
     if name in topic.configs:
-        return Setting(canonical(_RULES[name], topic.configs[name]), "topic")
+        return EffectiveConfig(canonical(_RULES[name], topic.configs[name]), "topic")
     default = default_setting(image, broker, name)
     if name == "min.insync.replicas" and default.source == "default":
-        return Setting(str(image.min_insync(topic)), "default")
+        return EffectiveConfig(str(image.min_insync(topic)), "default")
     return default
 
 
-def default_setting(image: MetadataImage, broker: BrokerId, name: str) -> Setting:
+def default_setting(image: MetadataImage, broker: BrokerId, name: str) -> EffectiveConfig:
     """Return the value on ``broker`` of a topic config that the topic does not set."""
     broker_name = _BROKER_NAMES.get(name)
     if broker_name is not None:
         for key, source in ((str(broker), "broker"), (ALL_BROKERS, "cluster")):
             configs = image.broker_configs.get(key)
             if configs is not None and broker_name in configs:
-                return Setting(canonical(_RULES[name], configs[broker_name]), source)
-    return Setting(_RULES[name].default, "default")
+                return EffectiveConfig(canonical(_RULES[name], configs[broker_name]), source)
+    return EffectiveConfig(_RULES[name].default, "default")
 
 
 def _typed(name: str, text: str) -> object:

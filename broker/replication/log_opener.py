@@ -16,7 +16,7 @@ from ..concurrency.background_tasks import BackgroundTasks
 
 OPENING_MAX = 2
 """Number of calls in the executor at a time."""
-LOGS_PER_CALL = 8
+OPENS_PER_CALL = 8
 """For the event loop, a call costs about as much as all else that it does for a new log."""
 
 OpenLog = Callable[[], PartitionLog]
@@ -49,7 +49,7 @@ class LogOpener:
         try:
             while self._wanted:
                 # At a start each log may take long to recover, so a few of them are shared out evenly.
-                count = min(LOGS_PER_CALL, -(-len(self._wanted) // OPENING_MAX))
+                count = min(OPENS_PER_CALL, -(-len(self._wanted) // OPENING_MAX))
                 await self._open([self._wanted.popleft() for _ in range(count)])
         finally:
             self._working -= 1

@@ -14,7 +14,7 @@ from ottla.log.model import TopicPartition
 
 from ..concurrency.background_tasks import BackgroundTasks
 
-LOGS_PER_CALL = 500
+REMOVALS_PER_CALL = 500
 
 
 class LogRemover:
@@ -43,7 +43,7 @@ class LogRemover:
     async def _work(self) -> None:
         try:
             while self._queued:
-                count = min(LOGS_PER_CALL, len(self._queued))
+                count = min(REMOVALS_PER_CALL, len(self._queued))
                 await self._remove(dict(self._queued.popitem(last=False) for _ in range(count)))
         finally:
             self._is_working = False

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, OffsetAndEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchResult
+from ottla.protocol.fetch import FetchPartition, FetchResult
 
 
 class FollowerStep(NamedTuple):

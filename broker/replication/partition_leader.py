@@ -22,7 +22,7 @@ class SessionClock:
 
 
 @dataclass(slots=True)
-class Follower:
+class FollowerState:
     """A follower's state as the leader knows it in this epoch."""
 
     caught_up_at_s: float  # last moment at which it surely had the leader's whole log
@@ -69,7 +69,7 @@ class PartitionLeader:
         self.held = log_end if held is None else held  # its own copy counts below this; with flush=ack, if durable
         self.epoch_start = log_end  # first offset of this epoch
         # Every follower gets a full lag period from the start of the epoch before it counts as slow.
-        self.followers = {replica: Follower(now_s) for replica in replicas if replica != local}
+        self.followers = {replica: FollowerState(now_s) for replica in replicas if replica != local}
         self.adding = frozenset(adding)  # replicas that a reassignment adds
         self.throttles: bool | None = None  # the topic's choice for all replicas not in sync; None: for adding ones
         self._lag_s_max = lag_s_max
@@ -140,7 +140,7 @@ class PartitionLeader:
         """Apply the replicas that the image shows. An epoch only adds replicas; removing one starts a new epoch."""
         for replica in replicas:
             if replica != self.local and replica not in self.followers:
-                self.followers[replica] = Follower(now_s)
+                self.followers[replica] = FollowerState(now_s)
         self.adding = frozenset(adding)
 
     def is_throttled(self, replica: BrokerId) -> bool:

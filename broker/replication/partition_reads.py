@@ -1,31 +1,32 @@
 """Reads of one partition on its leader. Consumers and followers are subject to the same checks."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.file_piece import Content
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.log_view import LogView
 from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
+from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
 
 from .partition_leader import PartitionLeader
-from .replica import Refused, Replica
+from .replica import Replica
 
-Answer = tuple[FetchResult, Content]
+PartitionRead = tuple[FetchResult, Content]
 
 _NO_ERROR = ErrorCode.NONE
 
 
 def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
-    """Return the leader's state if this broker leads in the reader's leader epoch (KIP-320). Raises Refused."""
+    """Return the leader's state if this broker leads in the reader's leader epoch (KIP-320). Raises ApiError."""
     leader = replica.leader
     if epoch is None or epoch == replica.leader_epoch:
         return leader or replica.require_leader()
     if epoch < replica.leader_epoch:
-        raise Refused(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
+        raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
     if leader is None and replica.known_leader is None:
-        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is not led by this broker")
-    raise Refused(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
+        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is not led by this broker")
+    raise ApiError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
 
 
 def is_in_newest_epoch(log: LogView, asked: FetchPartition) -> bool:
@@ -42,7 +43,7 @@ def is_in_newest_epoch(log: LogView, asked: FetchPartition) -> bool:
 def check_position(replica: Replica, asked: FetchPartition) -> DivergingEpoch | None:
     """Return where the reader's log diverges from this one, or None if it does not.
 
-    It diverges if it has records of an epoch that ended earlier here, or never existed here. Raises Refused if the
+    It diverges if it has records of an epoch that ended earlier here, or never existed here. Raises ApiError if the
     reader's offset is outside of this log.
     """
     log = replica.log
@@ -54,7 +55,7 @@ def check_position(replica: Replica, asked: FetchPartition) -> DivergingEpoch | 
         if end.leader_epoch < epoch or end.offset < offset:
             return DivergingEpoch(end.leader_epoch, end.offset)
     if not log.log_start_offset <= offset <= end_offset:
-        raise Refused(
+        raise ApiError(
             ErrorCode.OFFSET_OUT_OF_RANGE,
             f"{replica.name} has offsets {log.log_start_offset} to {end_offset}, not {offset}",
         )
@@ -69,7 +70,7 @@ def note_damage(replica: Replica, asked: FetchPartition) -> None:
 
 def read(
     replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
-) -> Answer:
+) -> PartitionRead:
     """Answer a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
 
     If ``committed`` is true, the records end below the last stable offset. Errors are part of the response; they are
@@ -79,7 +80,7 @@ def read(
         leader = check_epoch(replica, asked.current_leader_epoch)
         diverging = check_position(replica, asked)
         note_damage(replica, asked)
-    except Refused as refused:
+    except ApiError as refused:
         return refusal(replica, asked, refused.error, str(refused)), b""
     stable = replica.log.last_stable_offset(leader.high_watermark)
     if diverging is not None:
@@ -94,8 +95,8 @@ def read(
 
 
 def with_transactions(
-    replica: Replica, asked: FetchPartition, answer: Answer, stable: Offset, *, committed: bool
-) -> Answer:
+    replica: Replica, asked: FetchPartition, answer: PartitionRead, stable: Offset, *, committed: bool
+) -> PartitionRead:
     """Add to a successful answer what its reader must know about transactions."""
     result, data = answer
     result.last_stable_offset = stable
@@ -119,7 +120,7 @@ def read_checked(
     max_bytes: int,
     limit: Offset,
     skips_empty: bool = False,
-) -> Answer:
+) -> PartitionRead:
     """Answer a reader whose epoch and position have been checked, with records below ``limit``."""
     try:
         data = read_data(replica, asked, max_bytes, limit, skips_empty)

@@ -3,11 +3,12 @@
 Every method is one whole step between two awaits: when it returns, log, role and waiting requests agree.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.batch.markers import Marker
 from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.restored import in_epoch
@@ -18,10 +19,10 @@ from ottla.log.partition.partition_log import AppendResult, PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import Partition
 
-from ..observability.topic_traffic import Traffic
+from ..observability.topic_traffic import TopicStats
 from .partition_follower import FollowerStep, PartitionFollower
 from .partition_leader import PartitionLeader, SessionClock
-from .waiting_requests import AckQueue
+from .waiting_requests import ProducePurgatory
 
 log = structlog.get_logger(__name__)
 
@@ -36,30 +37,18 @@ class AckWaiter(Protocol):
         """The append will not be confirmed here, for example because the leader changed."""
 
 
-class Reader(Protocol):
+class DelayedFetch(Protocol):
     """A consumer's fetch that waits for data. It is woken when the high watermark rises or the role changes."""
 
     def readable(self, replica: "Replica") -> None:
         """The replica may have new data for the reader, or another role."""
 
 
-class LogReader(Reader, Protocol):
+class LogReader(DelayedFetch, Protocol):
     """A follower's session. It is woken by every append, and informed of the high watermark without a wake-up."""
 
     def advanced(self, replica: "Replica") -> None:
         """The high watermark rose."""
-
-
-class Refused(Exception):
-    """A partition cannot do what a request asks. ``error`` is the Kafka error code; the message is for people.
-
-    ``record_errors`` has the index of each record that made its batch invalid, with the reason (KIP-467).
-    """
-
-    def __init__(self, error: ErrorCode, message: str, record_errors: Sequence[tuple[int, str]] = ()) -> None:
-        super().__init__(message)
-        self.error = error
-        self.record_errors = record_errors
 
 
 class Replica:
@@ -88,16 +77,16 @@ class Replica:
         # The checkpoint of the high watermark may be older than that of the log start offset.
         self._high_watermark = max(min(high_watermark, partition_log.log_end_offset), partition_log.log_start_offset)
         self._is_current = is_current
-        self._acks: AckQueue[AckWaiter] = AckQueue()
-        self._durable: AckQueue[AckWaiter] = AckQueue()
+        self._acks: ProducePurgatory[AckWaiter] = ProducePurgatory()
+        self._durable: ProducePurgatory[AckWaiter] = ProducePurgatory()
         self.on_growth: Callable[[Replica], None] = _nothing
         self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet for good
         self.on_suspicion: Callable[[Replica, Offset], None] = _nobody_looks
         self._log_readers: dict[LogReader, None] = {}
-        self._readers: dict[Reader, None] = {}
-        self._trims: dict[Reader, None] = {}
+        self._readers: dict[DelayedFetch, None] = {}
+        self._trims: dict[DelayedFetch, None] = {}
         self.is_throttled = False  # as a follower that is not in sync yet
-        self.traffic = Traffic()  # of the topic on this broker
+        self.traffic = TopicStats()  # of the topic on this broker
 
     @property
     def high_watermark(self) -> Offset:
@@ -163,9 +152,9 @@ class Replica:
     # --- steps of the leader -----------------------------------------------------------------------------------------
 
     def require_leader(self) -> PartitionLeader:
-        """Return the leader's state. Raises Refused if this broker does not lead the partition."""
+        """Return the leader's state. Raises ApiError if this broker does not lead the partition."""
         if self.leader is None:
-            raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.name} is led by {self.known_leader or 'nobody'}")
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.name} is led by {self.known_leader or 'nobody'}")
         return self.leader
 
     @failpoint("leader.append")
@@ -178,19 +167,19 @@ class Replica:
         in_transaction: bool = False,
         by_coordinator: bool = False,
     ) -> AppendResult:
-        """Append one batch of a producer. Raises Refused; then nothing was written.
+        """Append one batch of a producer. Raises ApiError; then nothing was written.
 
         ``need_all`` is true for acks=all, which needs min.insync.replicas. The others are explained at
         ``PartitionLog.append_as_leader``.
         """
         leader = self.leader or self.require_leader()
         if self.log.is_restoring:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
                 f"{self.name} takes no records until a backup is restored into its topic: see restore.backup",
             )
         if need_all and not leader.enough_replicas:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
                 f"{self.name} has {len(leader.isr.committed)} in-sync replicas, min.insync.replicas is "
                 f"{leader.min_insync}",
@@ -204,7 +193,7 @@ class Replica:
                 by_coordinator=by_coordinator,
             )
         except LogError as error:
-            raise Refused(ErrorCode.named(error.code), str(error)) from error
+            raise ApiError(ErrorCode.named(error.code), str(error)) from error
         first, last, _, _, is_duplicate = result
         if not is_duplicate:
             traffic = self.traffic
@@ -214,15 +203,15 @@ class Replica:
         return result
 
     def restore(self, offset: Offset, start: Offset, batches: bytes) -> Offset:
-        """Append batches of a backup, and return the new end of the log. Raises Refused.
+        """Append batches of a backup, and return the new end of the log. Raises ApiError.
 
         The log must end at ``offset``. It begins at ``start``: with the batch that contains this offset, or in a gap.
         """
         leader, log = self.require_leader(), self.log
         if not log.config.is_restoring:
-            raise Refused(ErrorCode.POLICY_VIOLATION, f"no backup is being restored into {self.name}")
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"no backup is being restored into {self.name}")
         if offset != log.log_end_offset:
-            raise Refused(ErrorCode.OFFSET_OUT_OF_RANGE, f"{self.name} ends at {log.log_end_offset}, not at {offset}")
+            raise ApiError(ErrorCode.OFFSET_OUT_OF_RANGE, f"{self.name} ends at {log.log_end_offset}, not at {offset}")
         try:
             data = in_epoch(batches, leader.leader_epoch)
             first = min(start, RecordBatch.parse_header(data).base_offset) if data else start
@@ -234,7 +223,7 @@ class Replica:
                 log.append_as_follower(data)
                 self.traffic.bytes_in += len(data)
         except LogError as error:
-            raise Refused(ErrorCode.named(error.code), str(error)) from error
+            raise ApiError(ErrorCode.named(error.code), str(error)) from error
         self._note_growth(leader)
         if log.log_start_offset < start <= leader.high_watermark:
             log.advance_log_start(start)
@@ -243,7 +232,7 @@ class Replica:
 
     @failpoint("leader.marker")
     def append_marker(self, marker: Marker, *, raises_epoch: bool) -> Offset:
-        """Append the end of a producer's transaction. Raises Refused; then nothing was written.
+        """Append the end of a producer's transaction. Raises ApiError; then nothing was written.
 
         The marker is committed once the high watermark reaches the returned offset. ``raises_epoch`` is explained at
         ``ProducerStateManager.check_marker``.
@@ -252,7 +241,7 @@ class Replica:
         try:
             end = self.log.append_marker(marker, leader.leader_epoch, raises_epoch=raises_epoch)
         except LogError as error:
-            raise Refused(ErrorCode.named(error.code), str(error)) from error
+            raise ApiError(ErrorCode.named(error.code), str(error)) from error
         self._note_growth(leader)
         return end
 
@@ -318,14 +307,14 @@ class Replica:
     def delete_below(self, offset: Offset | None, *, validate_only: bool = False) -> Offset:
         """Raise the log start offset for a DeleteRecords request, to ``offset`` or (None) to the high watermark.
 
-        Returns the new offset. Raises Refused. The followers learn it with their next response.
+        Returns the new offset. Raises ApiError. The followers learn it with their next response.
         """
         leader = self.require_leader()
         if self.log.config.compacts and not self.log.config.deletes:
-            raise Refused(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed: cleanup.policy has no delete")
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed: cleanup.policy has no delete")
         wanted = leader.high_watermark if offset is None else offset
         if wanted > leader.high_watermark:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 f"{self.name} has the high watermark {leader.high_watermark}: {wanted} is above it",
             )
@@ -337,7 +326,7 @@ class Replica:
     def low_watermark(self, is_live: Callable[[BrokerId], bool]) -> Offset:
         """Return the smallest log start offset of all live replicas.
 
-        Records below it never come back. Raises Refused.
+        Records below it never come back. Raises ApiError.
         """
         starts = [start for broker, start in self.require_leader().log_starts() if is_live(broker)]
         return min([self.log.log_start_offset, *starts])
@@ -405,7 +394,7 @@ class Replica:
 
     # --- waiting readers ---------------------------------------------------------------------------------------------
 
-    def watch(self, reader: Reader) -> None:
+    def watch(self, reader: DelayedFetch) -> None:
         """Wake ``reader`` whenever the high watermark rises or the role changes, until ``unwatch``."""
         self._readers[reader] = None
 
@@ -413,17 +402,17 @@ class Replica:
         """Wake ``reader`` at every append as well, until ``unwatch``."""
         self._log_readers[reader] = None
 
-    def watch_trims(self, reader: Reader) -> None:
+    def watch_trims(self, reader: DelayedFetch) -> None:
         """Wake ``reader`` when the low watermark may have risen or the role changes, until ``unwatch``."""
         self._trims[reader] = None
 
-    def unwatch(self, reader: Reader) -> None:
+    def unwatch(self, reader: DelayedFetch) -> None:
         """Do not wake ``reader`` any more."""
         self._readers.pop(reader, None)
         self._trims.pop(reader, None)
         self._log_readers.pop(reader, None)  # type: ignore[call-overload]
 
-    def _wake(self, readers: Iterable[Reader]) -> None:
+    def _wake(self, readers: Iterable[DelayedFetch]) -> None:
         for reader in (*readers,):
             reader.readable(self)
 

@@ -14,12 +14,12 @@ import structlog
 from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
 from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, ResponseFrame, split_batches
-from ottla.protocol.records import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.short_fetches import PartitionNumbers, Position, ShortAnswer
+from ottla.protocol.short_fetches import CompactPosition, CompactResponse, PartitionNumbers
 
 from ..concurrency.background_tasks import BackgroundTasks, OnBug
-from ..concurrency.watchdog import Watchdog
+from ..concurrency.watchdog import LazyTimeout
 from ..control.controller_channel import LinkLost
 from ..control.node_streams import ReplicaLink
 from .partition_follower import FollowerStep, PartitionFollower
@@ -68,7 +68,7 @@ class ReplicaFetcher:
         self._link: ReplicaLink | None = None
         self._outstanding = 0
         self._was_answered = False  # on the present stream
-        self._watchdog: Watchdog | None = None
+        self._watchdog: LazyTimeout | None = None
         self._hurrying = False  # a call of _hurry is scheduled
         self._lost: asyncio.Future[LinkLost] | None = None  # resolves when the present stream ends
         self._retries: set[asyncio.TimerHandle] = set()
@@ -146,7 +146,7 @@ class ReplicaFetcher:
         Each response is handled in the call that delivers it.
         """
         lost = self._lost = asyncio.get_running_loop().create_future()
-        self._watchdog = Watchdog(self._wait_ms_max / 1000 + ANSWER_SLACK_S, link.abort)
+        self._watchdog = LazyTimeout(self._wait_ms_max / 1000 + ANSWER_SLACK_S, link.abort)
         link.deliver(self._take, lambda why: self._end(LinkLost(why)))
         try:
             self._send(link)
@@ -155,14 +155,14 @@ class ReplicaFetcher:
             self._watchdog.stop()
             self._lost = None
 
-    def _take(self, frame: ResponseFrame | ShortAnswer) -> None:
+    def _take(self, frame: ResponseFrame | CompactResponse) -> None:
         link = self._link
         if self._lost is None or self._lost.done() or link is None:
             return
         try:
             self._outstanding -= 1
             self._was_answered = True
-            if isinstance(frame, ShortAnswer):
+            if isinstance(frame, CompactResponse):
                 self._apply_short(frame)
             elif isinstance(frame.message, FetchResponse):
                 self._apply(frame.message, frame.body)
@@ -213,9 +213,9 @@ class ReplicaFetcher:
         self._outstanding += 1
         link.send_short(positions)
 
-    def _continued(self) -> list[Position] | None:
+    def _continued(self) -> list[CompactPosition] | None:
         """Return the positions of the partitions to name, or None if the leader must learn more than these."""
-        positions: list[Position] = []
+        positions: list[CompactPosition] = []
         continued: list[_Named] = []
         for key in self._ask:
             named = self._named.get(key)
@@ -278,7 +278,7 @@ class ReplicaFetcher:
             if replica is not None and replica.follower is not None and key not in self._ask:
                 self._apply_one(key, replica, replica.follower, result, batches)
 
-    def _apply_short(self, answer: ShortAnswer) -> None:
+    def _apply_short(self, answer: CompactResponse) -> None:
         """Apply an answer in the short form in one step."""
         news, batches = answer
         for index, (number, epoch, size, high_watermark, log_start) in enumerate(news):
@@ -422,7 +422,7 @@ class _AskOnce:
         pass
 
 
-class Fetchers:
+class ReplicaFetcherManager:
     """The fetchers of this broker: one ReplicaFetcher for each leader broker, created and stopped as needed."""
 
     def __init__(self, make: Callable[[BrokerId], ReplicaFetcher]) -> None:

@@ -15,6 +15,7 @@ from typing import Protocol, TypeVar
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.clock import Clock
@@ -38,15 +39,15 @@ from ottla.protocol.produce import NO_REPLICA
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
 
 from ..concurrency.background_tasks import BackgroundTasks, OnBug
-from ..observability.topic_traffic import Traffic
+from ..observability.topic_traffic import TopicStats
 from .deletion_writer import DeletionWriter
 from .flush_policy import GroupSync
-from .image_changes import Place, UnappliedPartitions, changed_topics, replaced_topics
+from .image_changes import NamedPartition, UnappliedPartitions, changed_topics, replaced_topics
 from .log_configs import log_config
 from .log_opener import LogOpener
 from .log_remover import LogRemover
 from .partition_leader import PartitionLeader
-from .replica import Refused, Replica
+from .replica import Replica
 from .throttle import (
     FOLLOWER_RATE,
     FOLLOWER_REPLICAS,
@@ -93,7 +94,7 @@ class ReplicaManager:
         self.clock = clock
         self.image: MetadataImage = empty_image()
         self.replicas: dict[TopicIdPartition, Replica] = {}
-        self.traffic: dict[str, Traffic] = {}  # by topic
+        self.traffic: dict[str, TopicStats] = {}  # by topic
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
         self.fetchers: Fetchers | None = None
         self.on_offline: Callable[[], None] = lambda: None
@@ -127,19 +128,19 @@ class ReplicaManager:
         return self.replicas.get(key)
 
     def require(self, topic_id: TopicId, partition: int) -> Replica:
-        """Return this broker's replica. Raises Refused with the reason if it has none."""
+        """Return this broker's replica. Raises ApiError with the reason if it has none."""
         replica = self.replicas.get(new_tuple(TopicIdPartition, (topic_id, partition)))
         if replica is not None:
             return replica
         topic = self.image.topic_by_id(topic_id)
         if topic is None:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_ID, f"no topic has the id {topic_id}; it may have been deleted")
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, f"no topic has the id {topic_id}; it may have been deleted")
         if not 0 <= partition < len(topic.partitions):
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{topic.name} has no partition {partition}")
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{topic.name} has no partition {partition}")
         key = TopicIdPartition(topic_id, partition)
         if key in self.offline:
-            raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, str(self.offline[key]))
-        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{partition} {NO_REPLICA}")
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, str(self.offline[key]))
+        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{partition} {NO_REPLICA}")
 
     def leader_of(self, topic_id: TopicId, partition: int) -> tuple[BrokerId | None, LeaderEpoch | None]:
         """Return the partition's leader and leader epoch in the newest image, as a hint for clients."""
@@ -284,7 +285,7 @@ class ReplicaManager:
         log.error("broker.replaced", broker=self.local, epoch=self._broker_epoch)
         self.deactivate()
 
-    def _apply(self, place: Place) -> None:
+    def _apply(self, place: NamedPartition) -> None:
         """Apply the newest state of a partition, if it still exists."""
         topic = self.image.topics.get(place.topic)
         if topic is None or place.partition >= len(topic.partitions):
@@ -370,7 +371,7 @@ class ReplicaManager:
 
     def isr_resolved(self, replica: Replica, leader: PartitionLeader) -> None:
         """End a pending ISR change, whose outcome the image shows."""
-        place = Place(*replica.name)
+        place = NamedPartition(*replica.name)
         if self._unapplied.discard(place):
             self._apply(place)  # otherwise the leader would count on the ISR from before the change
         replica.isr_resolved(leader)

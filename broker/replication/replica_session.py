@@ -7,13 +7,20 @@ response contains only partitions with news. So idle partitions cost nothing.
 import asyncio
 from collections.abc import Callable, Iterable
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.file_piece import Content
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.short_fetches import News, PartitionNumbers, Position, encode_answer, encode_one_answer
+from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.short_fetches import (
+    CompactPosition,
+    CompactResult,
+    PartitionNumbers,
+    encode_answer,
+    encode_one_answer,
+)
 
 from .partition_leader import PartitionLeader, SessionClock
 from .partition_reads import (
@@ -27,7 +34,7 @@ from .partition_reads import (
     read_data,
     refusal,
 )
-from .replica import Refused, Replica
+from .replica import Replica
 from .throttle import TokenBucket
 
 HELD_BACK_S_MAX = 1.0
@@ -36,7 +43,7 @@ RESPONSE_BYTES_MAX = 4 << 20
 """Limit of one response; a single larger batch may exceed it."""
 
 
-class Entry:
+class CachedPartition:
     """One partition of a session, in one leader epoch. ``leader`` is the leader object of this epoch."""
 
     __slots__ = ("asked", "key", "leader", "number", "replica", "sent", "told_high_watermark", "told_log_start")
@@ -62,7 +69,7 @@ class Entry:
         self.told_high_watermark, self.told_log_start = self.leader.high_watermark, self.replica.log.log_start_offset
 
 
-def _news_of(entry: Entry, size: int) -> News:
+def _news_of(entry: CachedPartition, size: int) -> CompactResult:
     """Return high watermark and log start offset for an answer, and note that the follower learns them."""
     leader = entry.leader
     entry.tell()
@@ -90,9 +97,9 @@ class ReplicaSession:
         self._giving = giving if giving is not None else TokenBucket(lambda: None, clock)
         self._held_back: dict[TopicIdPartition, None] = {}  # ready, but throttled
         self._let_go: asyncio.TimerHandle | None = None
-        self._entries: dict[TopicIdPartition, Entry] = {}
-        self._by_replica: dict[Replica, Entry] = {}
-        self._by_number: dict[int, Entry] = {}
+        self._entries: dict[TopicIdPartition, CachedPartition] = {}
+        self._by_replica: dict[Replica, CachedPartition] = {}
+        self._by_number: dict[int, CachedPartition] = {}
         self.ready: dict[TopicIdPartition, None] = {}
         self._advanced: dict[TopicIdPartition, None] = {}  # the follower may not know their offsets
         self._errors: dict[TopicIdPartition, FetchResult] = {}
@@ -118,7 +125,7 @@ class ReplicaSession:
             else:
                 self._name(key, asked)
 
-    def receive_short(self, positions: Iterable[Position]) -> None:
+    def receive_short(self, positions: Iterable[CompactPosition]) -> None:
         """Apply a question in the short form. The follower has named all its partitions before."""
         self.clock.heard_at_s = self._time.monotonic()
         for number, offset in positions:
@@ -134,7 +141,7 @@ class ReplicaSession:
                 self._name(entry.key, asked)
 
     @staticmethod
-    def _is_next_question(entry: Entry, asked: FetchPartition) -> bool:
+    def _is_next_question(entry: CachedPartition, asked: FetchPartition) -> bool:
         """Return whether this fetch only acknowledges data and continues.
 
         That is usual, and needs no search in the log.
@@ -151,7 +158,7 @@ class ReplicaSession:
             return
         try:
             leader = check_epoch(replica, asked.current_leader_epoch)
-            entry = Entry(replica, leader, asked, self._numbers.name(key))
+            entry = CachedPartition(replica, leader, asked, self._numbers.name(key))
             diverging = check_position(replica, asked)
             if diverging is not None:
                 self._refuse(key, answer_of(replica, asked, leader, 0, diverging))
@@ -167,14 +174,14 @@ class ReplicaSession:
             self._entries[key] = self._by_replica[replica] = self._by_number[entry.number] = entry
             replica.watch_log(self)
             self._acknowledge(entry, Offset(asked.fetch_offset), asked.log_start_offset)
-        except Refused as refused:
+        except ApiError as refused:
             self._refuse(key, refusal(replica, asked, refused.error, str(refused)))
         except KeyError:
             self._refuse(key, refusal(replica, asked, ErrorCode.NOT_LEADER_OR_FOLLOWER, "not a replica"))
         else:
             self._errors.pop(key, None)
 
-    def _acknowledge(self, entry: Entry, offset: Offset, log_start: int | None) -> None:
+    def _acknowledge(self, entry: CachedPartition, offset: Offset, log_start: int | None) -> None:
         """Apply a fetch: the follower has everything below ``offset``. Raises KeyError if it is not a replica."""
         start = None if log_start is None else Offset(log_start)
         entry.replica.follower_fetched(self.follower, offset, self.clock, start)
@@ -280,7 +287,7 @@ class ReplicaSession:
         It ends before the first partition that needs the long form, because of an error, a throttle or a large batch.
         If nothing comes before that one, the result is None: use ``collect``.
         """
-        news: list[News] = []
+        news: list[CompactResult] = []
         parts: list[Content] = [b""]
         for key in list(self.ready):
             entry = self._entries.get(key)
@@ -302,7 +309,7 @@ class ReplicaSession:
         parts[0] = encode_answer(news)
         return parts
 
-    def _read_plain(self, key: TopicIdPartition, entry: Entry, budget: int) -> Content | None:
+    def _read_plain(self, key: TopicIdPartition, entry: CachedPartition, budget: int) -> Content | None:
         """Return the partition's next batches, or None if the answer needs the long form."""
         replica, leader = entry.replica, entry.leader
         if replica.leader is not leader or leader.is_throttled(self.follower):
@@ -370,7 +377,7 @@ class ReplicaSession:
             news.append(answer_of(entry.replica, entry.asked, entry.leader, 0, None))
         return news
 
-    def _untold(self) -> list[Entry]:
+    def _untold(self) -> list[CachedPartition]:
         """Return the partitions with news that the follower does not know. The caller tells them."""
         found = [entry for key in self._advanced if (entry := self._entries.get(key)) is not None]
         self._advanced.clear()

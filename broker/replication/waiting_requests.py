@@ -11,7 +11,7 @@ from ottla.log.model import Offset
 Waiter = TypeVar("Waiter")
 
 
-class AckQueue(Generic[Waiter]):
+class ProducePurgatory(Generic[Waiter]):
     """Requests that wait for an offset, in the order of these offsets."""
 
     def __init__(self) -> None:

@@ -5,8 +5,8 @@ from sys import intern
 import msgspec
 import zstandard
 
-from .records import Reference, Version, identity
-from .rules import Metadata, RuleSet
+from .records import SchemaReference, SchemaVersion, identity
+from .rules import RuleSet, SchemaMetadata
 
 FIRST_BYTES = 64 << 10
 """The texts of the first schemas, up to this size, are the samples for a dictionary that helps with all later ones."""
@@ -15,16 +15,16 @@ SAMPLES_MIN = 8
 """The library cannot make a dictionary of fewer."""
 SEGMENT, WORD = 200, 8
 """Bytes that the dictionary takes from a sample at once, and those by which it compares them."""
-LEVEL = 3
+ZSTD_LEVEL = 3
 
 
-class Packing:
+class SchemaCompressor:
     """Compresses texts. Those before the dictionary is made are compressed without it."""
 
     def __init__(self) -> None:
         self._first: list[bytes | bytearray | memoryview] = []
         self._room = FIRST_BYTES
-        self._alone = zstandard.ZstdCompressor(LEVEL, write_checksum=False), zstandard.ZstdDecompressor()
+        self._alone = zstandard.ZstdCompressor(ZSTD_LEVEL, write_checksum=False), zstandard.ZstdDecompressor()
         self._with_dictionary: tuple[zstandard.ZstdCompressor, zstandard.ZstdDecompressor] | None = None
 
     def pack(self, text: str) -> bytes:
@@ -38,7 +38,7 @@ class Packing:
             made = _dictionary(self._first)
             self._first = []
             self._with_dictionary = (
-                zstandard.ZstdCompressor(LEVEL, dict_data=made, write_checksum=False, write_dict_id=False),
+                zstandard.ZstdCompressor(ZSTD_LEVEL, dict_data=made, write_checksum=False, write_dict_id=False),
                 zstandard.ZstdDecompressor(dict_data=made),
             )
         return b"\1" + self._with_dictionary[0].compress(data)  # new bytes: the library's own have too much memory
@@ -52,30 +52,30 @@ class Packing:
 def _dictionary(texts: list[bytes | bytearray | memoryview]) -> zstandard.ZstdCompressionDict:
     """Return what texts have in common. Besides strings this is how often each letter comes, which saves most time."""
     try:
-        made = zstandard.train_dictionary(DICTIONARY_BYTES, texts, k=SEGMENT, d=WORD, level=LEVEL)
+        made = zstandard.train_dictionary(DICTIONARY_BYTES, texts, k=SEGMENT, d=WORD, level=ZSTD_LEVEL)
     except zstandard.ZstdError:  # they have too little in common
         made = zstandard.ZstdCompressionDict(b"".join(texts)[-FIRST_BYTES:], dict_type=zstandard.DICT_TYPE_RAWCONTENT)
-    made.precompute_compress(level=LEVEL)
+    made.precompute_compress(level=ZSTD_LEVEL)
     return made
 
 
-class KeptVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """See Version. ``packing`` has compressed the text."""
+class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """See SchemaVersion. ``packing`` has compressed the text."""
 
     subject: str
     version: int
     id: int
     md5: str
     schema_type: str
-    references: tuple[Reference, ...]
-    metadata: Metadata | None
+    references: tuple[SchemaReference, ...]
+    metadata: SchemaMetadata | None
     rule_set: RuleSet | None
     deleted: bool
     packed: bytes
-    packing: Packing
+    packing: SchemaCompressor
 
     @classmethod
-    def of(cls, version: Version, subject: str, packing: Packing) -> "KeptVersion":
+    def of(cls, version: SchemaVersion, subject: str, packing: SchemaCompressor) -> "CompressedVersion":
         """Return what is kept of a version. All versions of a subject share the text of its name."""
         return cls(
             subject=subject,
@@ -98,12 +98,12 @@ class KeptVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def identity(self) -> str:
-        """See Version.identity."""
+        """See SchemaVersion.identity."""
         return identity(self.md5, self.metadata, self.rule_set)
 
-    def whole(self, *, deleted: bool) -> Version:
+    def whole(self, *, deleted: bool) -> SchemaVersion:
         """Return the version as it is stored."""
-        return Version(
+        return SchemaVersion(
             subject=self.subject,
             version=self.version,
             id=self.id,
@@ -117,4 +117,4 @@ class KeptVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         )
 
 
-AnyVersion = Version | KeptVersion
+AnyVersion = SchemaVersion | CompressedVersion

@@ -11,15 +11,15 @@ from ottla.protocol.schemas import OWNERS, SchemasRequest, SchemasResponse, spli
 KEPT_S = 60.0
 BYTES_MAX = 16_000_000
 
-Key = tuple[tuple[str, ...], tuple[tuple[str, str], ...]]
+CacheKey = tuple[tuple[str, ...], tuple[tuple[str, str], ...]]
 
 
-class KnownAnswers:
+class ResponseCache:
     """``now_s`` is the time of a clock that never goes back."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._answers: dict[Key, tuple[float, SchemasResponse]] = {}
+        self._answers: dict[CacheKey, tuple[float, SchemasResponse]] = {}
         self._size = 0
 
     def get(self, request: SchemasRequest) -> SchemasResponse | None:
@@ -44,7 +44,7 @@ class KnownAnswers:
         self._size = 0
 
 
-def _key(request: SchemasRequest) -> Key:
+def _key(request: SchemasRequest) -> CacheKey:
     return request.path, tuple(request.query.items())
 
 

@@ -4,23 +4,24 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from ottla.log.environment.run_blocking import RunBlocking
+from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
 from ottla.protocol.schemas import context_of, in_context
 from ottla.schemas.aside import do_here_or_aside
-from ottla.schemas.jobs import Compare, FindTwin, Job, Known, Show, Store
-from ottla.schemas.levels import Verdict
-from ottla.schemas.model import Other, SchemaInvalid, Stored, Text
+from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob
+from ottla.schemas.levels import CompatibilityResult
+from ottla.schemas.model import InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
 
 from . import changes, decisions
-from .changes import Checked, Wanted
-from .kept import AnyVersion, KeptVersion
-from .reading import Answer, shown, version_at
-from .records import Reference, digest, identity
-from .refusals import Refusal
-from .requests import TEXT_MAX, Asked, Given, given_in, version_number
+from .changes import CheckedSchema, RequestedVersion
+from .kept import AnyVersion, CompressedVersion
+from .reading import RegistryResult, shown, version_at
+from .records import SchemaReference, digest, identity
+from .refusals import RegistryError
+from .requests import TEXT_MAX, RegistryRequest, SchemaBody, given_in, version_number
 from .rules import metadata_in, rules_in
 from .table import SchemaTable, others_of
 
-Decide = Callable[[SchemaTable], Answer]
+DecideSchemaRequest = Callable[[SchemaTable], RegistryResult]
 WHOLE_MAX = 4 * TEXT_MAX
 """Characters of a schema with all that it refers to."""
 
@@ -32,16 +33,16 @@ class Preparation:
         self._level = level
         self._run_blocking = run_blocking
 
-    async def prepare(self, table: SchemaTable, asked: Asked) -> Decide:
-        """Return the decision about a request. Raises Refusal."""
+    async def prepare(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
+        """Return the decision about a request. Raises RegistryError."""
         decide = await self._decision(table, asked)
         form = asked.query.get("format")
         if not form or (version := decide(table).shown) is None:
             return decide
-        text: str = await self._do(Show(_known(table, version), form), str)
+        text: str = await self._do(Render(_known(table, version), form), str)
         return lambda table: _with_text(decide(table), text)
 
-    async def _decision(self, table: SchemaTable, asked: Asked) -> Decide:
+    async def _decision(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
         match asked.method, *asked.path:
             case "POST", "subjects", subject:
                 return await self._look_up(table, subject, asked)
@@ -53,44 +54,46 @@ class Preparation:
                 return (lambda table: _with_text(decide(table), given.schema)) if is_protobuf else decide
             case "POST", "compatibility", "subjects", subject, "versions", *rest if len(rest) < 2:
                 document = await self._compare(table, subject, rest[0] if rest else "", asked)
-                return lambda table: Answer(document)
+                return lambda table: RegistryResult(document)
         return lambda table: decisions.answer(table, asked)
 
-    async def _do(self, job: Job, answer: Any) -> Any:
+    async def _do(self, job: SchemaJob, answer: Any) -> Any:
         try:
             return await self._run_blocking(lambda: do_here_or_aside(job, answer))
-        except SchemaInvalid as error:
-            raise Refusal(42201, f"the schema is not valid: {error}") from error
+        except InvalidSchema as error:
+            raise RegistryError(42201, f"the schema is not valid: {error}") from error
 
     # --- requests with a schema --------------------------------------------------------------------------------------
 
-    async def _look_up(self, table: SchemaTable, subject: str, asked: Asked) -> Decide:
+    async def _look_up(self, table: SchemaTable, subject: str, asked: RegistryRequest) -> DecideSchemaRequest:
         deleted = asked.flag("deleted")
         schema, others = await self._valid_or_known(table, subject, asked, given_in(asked), deleted=deleted)
         found = await self._find(table, subject, schema, others, asked, deleted=deleted)
         return lambda table: changes.look_up(table, subject, found, deleted=deleted)
 
-    async def _register(self, table: SchemaTable, subject: str, asked: Asked, given: Given) -> Decide:
-        wanted = Wanted(given.id if given.id != -1 else None, given.version if given.version != -1 else None)
+    async def _register(
+        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody
+    ) -> DecideSchemaRequest:
+        wanted = RequestedVersion(given.id if given.id != -1 else None, given.version if given.version != -1 else None)
         if wanted.id is not None:
             schema, _ = await self._checked(table, subject, asked, given, strict=False)
             return lambda table: changes.register(table, subject, schema, wanted, [], validate_only=asked.validate_only)
         schema, others = await self._valid_or_known(table, subject, asked, given, deleted=False)
         known = await self._find(table, subject, schema, others, asked, deleted=False)
         if known is not None:
-            return lambda table: Answer(shown(known))
+            return lambda table: RegistryResult(shown(known))
         schema = changes.merged(table, subject, schema)
         found = await self._verdicts(table, subject, schema, others, table.versions(subject))
         return lambda table: changes.register(table, subject, schema, wanted, found)
 
-    async def _compare(self, table: SchemaTable, subject: str, version: str, asked: Asked) -> dict[str, Any]:
+    async def _compare(self, table: SchemaTable, subject: str, version: str, asked: RegistryRequest) -> dict[str, Any]:
         verbose = asked.flag("verbose")
         versions = table.versions(subject)
         if version and (versions or version_number(version) is not None):
             versions = [version_at(table, subject, version)]
         try:
             schema, others = await self._checked(table, subject, asked, given_in(asked))
-        except Refusal as refusal:
+        except RegistryError as refusal:
             if not verbose or refusal.code != 42201:
                 raise
             return {"is_compatible": False, "messages": [str(refusal)]}
@@ -101,12 +104,12 @@ class Preparation:
     # --- steps -------------------------------------------------------------------------------------------------------
 
     async def _valid_or_known(
-        self, table: SchemaTable, subject: str, asked: Asked, given: Given, *, deleted: bool
-    ) -> tuple[Checked, tuple[Other, ...]]:
+        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody, *, deleted: bool
+    ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
         """Like ``_checked``, but the rules for new schemas do not apply to one that the subject has."""
         try:
             return await self._checked(table, subject, asked, given)
-        except Refusal as refusal:
+        except RegistryError as refusal:
             if refusal.code != 42201 or not table.versions(subject, deleted=deleted):
                 raise
             schema, others = await self._checked(table, subject, asked, given, strict=False)
@@ -115,35 +118,35 @@ class Preparation:
             return schema, others
 
     async def _checked(
-        self, table: SchemaTable, subject: str, asked: Asked, given: Given, *, strict: bool = True
-    ) -> tuple[Checked, tuple[Other, ...]]:
-        """Return the stored form of a schema, and the schemas that it refers to. Raises Refusal."""
+        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody, *, strict: bool = True
+    ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
+        """Return the stored form of a schema, and the schemas that it refers to. Raises RegistryError."""
         references = tuple(_pinned(table, context_of(subject), given.references or (), deleted=not strict))
         others = others_of(table, context_of(subject), references)
         if (size := sum(len(each.schema) for each in others)) > WHOLE_MAX:
-            raise Refusal(42209, f"the schemas that it refers to have {size} characters, more than {WHOLE_MAX}")
+            raise RegistryError(42209, f"the schemas that it refers to have {size} characters, more than {WHOLE_MAX}")
         kind = (given.schema_type or "AVRO").upper()
         normalize = _normalizes(table, subject, asked)
-        known, level_2 = Known(kind, Text(given.schema, others)), self._level() < 3
-        stored = await self._do(Store(known, normalize, strict, level_2), Stored)
+        known, level_2 = RegisteredSchema(kind, SchemaText(given.schema, others)), self._level() < LENIENT_SCHEMAS_LEVEL
+        stored = await self._do(Normalize(known, normalize, strict, level_2), StoredSchema)
         more = metadata_in(given.metadata), rules_in(given.rule_set)
         if normalize and kind == "AVRO" and not level_2:  # a schema that was normalized at level 2 keeps its id
-            old = await self._do(Store(known, normalize, strict, level_2=True), Stored)
+            old = await self._do(Normalize(known, normalize, strict, level_2=True), StoredSchema)
             if context_of(subject) in table.ids_of(identity(digest(kind, old.identity, references), *more)):
                 stored = old
         md5 = digest(kind, stored.identity, references)
-        return Checked(kind, stored.schema, references, md5, *more), others
+        return CheckedSchema(kind, stored.schema, references, md5, *more), others
 
     async def _find(
         self,
         table: SchemaTable,
         subject: str,
-        schema: Checked,
-        others: tuple[Other, ...],
-        asked: Asked,
+        schema: CheckedSchema,
+        others: tuple[ReferencedSchema, ...],
+        asked: RegistryRequest,
         *,
         deleted: bool,
-    ) -> KeptVersion | None:
+    ) -> CompressedVersion | None:
         """Return the newest version that has this schema, perhaps in other words."""
         found = changes.find(table, subject, schema, deleted=deleted)
         if found is not None or schema.has_more:
@@ -154,17 +157,19 @@ class Preparation:
         if not may_equal:
             return None
         known = tuple((each.version, _known(table, each)) for each in may_equal)
-        number = await self._do(FindTwin(Known(schema.kind, Text(schema.text, others)), normalize, known), int | None)
+        number = await self._do(
+            FindEquivalent(RegisteredSchema(schema.kind, SchemaText(schema.text, others)), normalize, known), int | None
+        )
         return None if number is None else table.at((subject, number))
 
     async def _verdicts(
         self,
         table: SchemaTable,
         subject: str,
-        schema: Checked,
-        others: tuple[Other, ...],
-        versions: Iterable[KeptVersion],
-    ) -> list[Verdict]:
+        schema: CheckedSchema,
+        others: tuple[ReferencedSchema, ...],
+        versions: Iterable[CompressedVersion],
+    ) -> list[CompatibilityResult]:
         """Compare a schema with those of the versions to which the subject's level refers."""
         config = table.config(subject)
         level = config.compatibility_level or ""
@@ -175,37 +180,39 @@ class Preparation:
         if not versions or level == "NONE":
             return []
         known = tuple((each.version, _known(table, each)) for each in versions)
-        new = Known(schema.kind, Text(schema.text, others))
-        found: list[Verdict] = await self._do(
-            Compare(level, config.compatibility_policy == "LENIENT", new, known), list[Verdict]
+        new = RegisteredSchema(schema.kind, SchemaText(schema.text, others))
+        found: list[CompatibilityResult] = await self._do(
+            Compare(level, config.compatibility_policy == "LENIENT", new, known), list[CompatibilityResult]
         )
         return found
 
 
-def _pinned(table: SchemaTable, context: str, references: Iterable[Reference], *, deleted: bool) -> Iterable[Reference]:
-    """Yield references with the numbers of their versions. Raises Refusal if one does not exist."""
+def _pinned(
+    table: SchemaTable, context: str, references: Iterable[SchemaReference], *, deleted: bool
+) -> Iterable[SchemaReference]:
+    """Yield references with the numbers of their versions. Raises RegistryError if one does not exist."""
     for each in references:
         try:
             version = version_at(table, in_context(context, each.subject), str(each.version), deleted=deleted)
-        except Refusal as refusal:
-            raise Refusal(42201, f"the reference {each.name[:100]!r}: {refusal}") from refusal
-        yield Reference(each.name, each.subject, version.version)
+        except RegistryError as refusal:
+            raise RegistryError(42201, f"the reference {each.name[:100]!r}: {refusal}") from refusal
+        yield SchemaReference(each.name, each.subject, version.version)
 
 
-def _normalizes(table: SchemaTable, subject: str, asked: Asked) -> bool:
+def _normalizes(table: SchemaTable, subject: str, asked: RegistryRequest) -> bool:
     return asked.flag("normalize") or bool("normalize" not in asked.query and table.config(subject).normalize)
 
 
-def _group(schema: Checked | KeptVersion, name: str) -> str | None:
+def _group(schema: CheckedSchema | CompressedVersion, name: str) -> str | None:
     properties = None if schema.metadata is None else schema.metadata.properties
     return (properties or {}).get(name)
 
 
-def _known(table: SchemaTable, version: AnyVersion) -> Known:
+def _known(table: SchemaTable, version: AnyVersion) -> RegisteredSchema:
     others = others_of(table, context_of(version.subject), version.references)
-    return Known(version.schema_type, Text(version.schema, others))
+    return RegisteredSchema(version.schema_type, SchemaText(version.schema, others))
 
 
-def _with_text(answer: Answer, text: str) -> Answer:
+def _with_text(answer: RegistryResult, text: str) -> RegistryResult:
     document = text if isinstance(answer.document, str) else {**answer.document, "schema": text}
     return answer._replace(document=document)

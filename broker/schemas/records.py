@@ -7,11 +7,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..coordinator.record_wire import BadRecord
-from .rules import Metadata, RuleSet
+from ..coordinator.record_wire import BadCoordinatorRecord
+from .rules import RuleSet, SchemaMetadata
 
 
-class Reference(msgspec.Struct, frozen=True):
+class SchemaReference(msgspec.Struct, frozen=True):
     """A schema that another one uses under ``name``. A subject without a context is in that of the other schema."""
 
     name: str
@@ -19,7 +19,7 @@ class Reference(msgspec.Struct, frozen=True):
     version: int
 
 
-class Version(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+class SchemaVersion(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """One version of a subject. If it is ``deleted``, it only serves to read old records."""
 
     subject: str
@@ -27,8 +27,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     id: int
     md5: str = ""  # of the schema without metadata and rules
     schema_type: str = "AVRO"
-    references: tuple[Reference, ...] = ()
-    metadata: Metadata | None = None
+    references: tuple[SchemaReference, ...] = ()
+    metadata: SchemaMetadata | None = None
     rule_set: RuleSet | None = None
     schema: str
     deleted: bool = False
@@ -39,7 +39,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
         return identity(self.md5, self.metadata, self.rule_set)
 
 
-class Config(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
+class RegistryConfig(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
     """The settings of a subject, of a context, or of all. A setting that is None has the value of the next of these."""
 
     subject: str = ""
@@ -47,35 +47,35 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_def
     compatibility_policy: str | None = None
     compatibility_group: str | None = None
     normalize: bool | None = None
-    default_metadata: Metadata | None = None
-    override_metadata: Metadata | None = None
+    default_metadata: SchemaMetadata | None = None
+    override_metadata: SchemaMetadata | None = None
     default_rule_set: RuleSet | None = None
     override_rule_set: RuleSet | None = None
 
 
-class Mode(msgspec.Struct, frozen=True):
+class RegistryMode(msgspec.Struct, frozen=True):
     """READWRITE, READONLY or IMPORT, for the same."""
 
     subject: str
     mode: str
 
 
-class Highest(msgspec.Struct, frozen=True):
+class HighestIds(msgspec.Struct, frozen=True):
     """The highest id that each context ever had. It stays when the schemas are deleted for good."""
 
     highest_ids: dict[str, int] = {}
 
 
-class Record(NamedTuple):
+class RegistryRecord(NamedTuple):
     """A change. ``kind`` is SCHEMA, CONFIG, MODE or NOOP. Without a value, what the key names is deleted."""
 
     kind: str
     subject: str
     version: int = 0
-    value: Version | Config | Mode | Highest | None = None
+    value: SchemaVersion | RegistryConfig | RegistryMode | HighestIds | None = None
 
 
-_VALUES: dict[str, Any] = {"SCHEMA": Version, "CONFIG": Config, "MODE": Mode, "NOOP": Highest}
+_VALUES: dict[str, Any] = {"SCHEMA": SchemaVersion, "CONFIG": RegistryConfig, "MODE": RegistryMode, "NOOP": HighestIds}
 
 
 class _Key(msgspec.Struct):
@@ -84,7 +84,7 @@ class _Key(msgspec.Struct):
     version: int = 0
 
 
-def digest(schema_type: str, text: str, references: Sequence[Reference]) -> str:
+def digest(schema_type: str, text: str, references: Sequence[SchemaReference]) -> str:
     """Return what tells a schema without metadata and rules from others."""
     found = hashlib.md5(text.encode(), usedforsecurity=False)
     for each in references:
@@ -94,7 +94,7 @@ def digest(schema_type: str, text: str, references: Sequence[Reference]) -> str:
     return base64.b64encode(found.digest()).decode()
 
 
-def identity(md5: str, metadata: Metadata | None, rule_set: RuleSet | None) -> str:
+def identity(md5: str, metadata: SchemaMetadata | None, rule_set: RuleSet | None) -> str:
     """Return the same for a schema with metadata and rules."""
     if metadata is None and rule_set is None:
         return md5
@@ -102,7 +102,7 @@ def identity(md5: str, metadata: Metadata | None, rule_set: RuleSet | None) -> s
     return base64.b64encode(hashlib.md5(md5.encode() + more, usedforsecurity=False).digest()).decode()
 
 
-def encode_key(record: Record) -> bytes:
+def encode_key(record: RegistryRecord) -> bytes:
     """Return the key. Its fields have the order that other registries expect."""
     key: dict[str, Any] = {"keytype": record.kind}
     if record.subject:
@@ -112,18 +112,18 @@ def encode_key(record: Record) -> bytes:
     return msgspec.json.encode(key | {"magic": 0})
 
 
-def encode_value(record: Record) -> bytes | None:
+def encode_value(record: RegistryRecord) -> bytes | None:
     """Return the value, or None for a deletion."""
     return None if record.value is None else msgspec.json.encode(record.value)
 
 
-def decode_record(key: bytes, value: bytes | None) -> Record | None:
-    """Return a record, or None if this release does not know its kind. Raises BadRecord."""
+def decode_record(key: bytes, value: bytes | None) -> RegistryRecord | None:
+    """Return a record, or None if this release does not know its kind. Raises BadCoordinatorRecord."""
     try:
         found = msgspec.json.decode(key, type=_Key)
         if found.keytype not in _VALUES or (found.keytype == "NOOP" and value is None):
             return None
         decoded = None if value is None else msgspec.json.decode(value, type=_VALUES[found.keytype])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise BadRecord(str(error)) from error
-    return Record(found.keytype, found.subject, found.version, decoded)
+        raise BadCoordinatorRecord(str(error)) from error
+    return RegistryRecord(found.keytype, found.subject, found.version, decoded)

@@ -1,7 +1,7 @@
 """The errors that clients of the registry know."""
 
 
-class Refusal(Exception):
+class RegistryError(Exception):
     """A request is refused. The first three digits of ``code`` are the HTTP status."""
 
     def __init__(self, code: int, message: str, hint: str = "") -> None:

@@ -7,26 +7,28 @@ from typing import Any
 
 import msgspec
 
-from ottla.log.batch.records import BatchBuilder
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import SCHEMA_DRY_RUN_LEVEL
 from ottla.protocol.group_fields import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.levels import level_to_use
 
-from ..coordinator.hosted import Hosted
-from ..coordinator.hosting import Hosting
-from ..coordinator.outcome import Declined, Outcome, Waiter
+from ..coordinator.hosted import CoordinatorContext
+from ..coordinator.hosting import CoordinatorRuntime
+from ..coordinator.outcome import CoordinatorResult, ResponseHandle
 from ..coordinator.stored_records import read_records
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .preparing import Decide, Preparation
-from .reading import Answer
-from .records import Record, decode_record, encode_key, encode_value
-from .refusals import Refusal
-from .requests import Asked, asked_in
+from .preparing import DecideSchemaRequest, Preparation
+from .reading import RegistryResult
+from .records import RegistryRecord, decode_record, encode_key, encode_value
+from .refusals import RegistryError
+from .requests import RegistryRequest, asked_in
 from .table import SchemaTable
 
 CONFIGS = {"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "max.message.bytes": str(16 << 20)}
@@ -37,44 +39,44 @@ CONFIRM_S = 5.0
 """A leader that the quorum does not answer for so long may be deposed, and refuses requests."""
 UNAVAILABLE, TIMED_OUT = 50004, 50002
 
-Pass = Callable[[BrokerId, SchemasRequest], Awaitable[SchemasResponse | None]]
+ForwardToLeader = Callable[[BrokerId, SchemasRequest], Awaitable[SchemasResponse | None]]
 
 
-class HostedSchemas(Hosted[SchemaTable, Record, SchemasRequest, SchemasResponse]):
+class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, SchemasRequest, SchemasResponse]):
     """The registry in one leader epoch."""
 
     what = "the registry"
 
     @staticmethod
-    def encode(records: list[Record], now_ms: int) -> bytes:
-        """See Hosted.encode."""
+    def encode(records: list[RegistryRecord], now_ms: int) -> bytes:
+        """See CoordinatorContext.encode."""
         builder = BatchBuilder()
         for record in records:
             builder.append(encode_key(record), encode_value(record), timestamp_ms=now_ms)
         return builder.build()
 
     @staticmethod
-    def decode(data: bytes) -> tuple[list[tuple[Record, int]], Offset]:
-        """See Hosted.decode."""
+    def decode(data: bytes) -> tuple[list[tuple[RegistryRecord, int]], Offset]:
+        """See CoordinatorContext.decode."""
         found, end = read_records(data, decode_record, "schemas.bad_record")
         return [(record, time_ms) for record, _, time_ms in found], end
 
     def refusal(self, request: SchemasRequest, error: ErrorCode, message: str) -> SchemasResponse:
-        """See Hosted.refusal."""
+        """See CoordinatorContext.refusal."""
         timed_out = error is ErrorCode.COORDINATOR_NOT_AVAILABLE
-        return refused(Refusal(TIMED_OUT if timed_out else UNAVAILABLE, message, "Try again."))
+        return refused(RegistryError(TIMED_OUT if timed_out else UNAVAILABLE, message, "Try again."))
 
 
-def refused(refusal: Refusal) -> SchemasResponse:
+def refused(refusal: RegistryError) -> SchemasResponse:
     """Return the answer with an error."""
     found = {"error_code": refusal.code, "message": str(refusal), "hint": refusal.hint}
     return SchemasResponse(refusal.status, msgspec.json.encode(found))
 
 
-class Registrar(Hosting[HostedSchemas]):
+class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
     """Answers requests to the registry. ``pass_on`` sends one to the node that leads it.
 
-    ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises Declined.
+    ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
     """
 
     topic_name = SCHEMA_TOPIC
@@ -84,7 +86,7 @@ class Registrar(Hosting[HostedSchemas]):
         manager: ReplicaManager,
         create_topic: Callable[[], Coroutine[Any, Any, None]],
         confirm: Callable[[], Awaitable[None]],
-        pass_on: Pass,
+        pass_on: ForwardToLeader,
         run_blocking: RunBlocking,
     ) -> None:
         super().__init__(manager, create_topic, sweep_s=3_600.0)
@@ -92,14 +94,16 @@ class Registrar(Hosting[HostedSchemas]):
         self._pass_on = pass_on
         self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
 
-    def _host(self, replica: Replica) -> HostedSchemas:
-        return HostedSchemas(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
+    def _host(self, replica: Replica) -> SchemaCoordinatorContext:
+        return SchemaCoordinatorContext(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
 
     async def answer(self, request: SchemasRequest) -> SchemasResponse:
-        """Answer a request, or let the leader of the registry do so. Raises Refused."""
+        """Answer a request, or let the leader of the registry do so. Raises ApiError."""
         validate_only = isinstance(request, ValidateSchemasRequest)
-        if validate_only and level_to_use(self._manager.image) < 3:  # the leader may not know the request
-            raise Refused(ErrorCode.UNSUPPORTED_VERSION, "a dry run of the registry needs a cluster of level 3")
+        if (
+            validate_only and level_to_use(self._manager.image) < SCHEMA_DRY_RUN_LEVEL
+        ):  # the leader may not know the request
+            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, "a dry run of the registry needs a cluster of level 3")
         try:
             if self.topic is None and request.method != "GET" and not validate_only:
                 await self.require_topic()
@@ -109,14 +113,14 @@ class Registrar(Hosting[HostedSchemas]):
             if leader is not None and leader != self._manager.local and not request.passed_on:
                 passed = msgspec.structs.replace(request, passed_on=True)
                 answer = await self._pass_on(BrokerId(leader), passed)
-                return answer or refused(Refusal(TIMED_OUT, f"n{leader} did not answer in time", "Try again."))
+                return answer or refused(RegistryError(TIMED_OUT, f"n{leader} did not answer in time", "Try again."))
             await self._confirm_lead()
             replica = self._manager.find(TopicIdPartition(self.topic.topic_id, 0))
             if replica is not None and replica.log.config.is_restoring:
-                raise Declined(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the registry is being restored from a backup")
+                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the registry is being restored from a backup")
             return await self._decided(self.hosted_at(0), request)
-        except (Declined, Refused) as error:
-            return refused(Refusal(UNAVAILABLE, str(error), "Try again."))
+        except ApiError as error:
+            return refused(RegistryError(UNAVAILABLE, str(error), "Try again."))
 
     async def _confirm_lead(self) -> None:
         try:
@@ -124,17 +128,17 @@ class Registrar(Hosting[HostedSchemas]):
                 await self._confirm()
         except TimeoutError:
             why = "the metadata quorum does not answer, so another node may lead the registry now"
-            raise Declined(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
 
-    async def _prepared(self, table: SchemaTable, asked: Asked) -> Decide:
+    async def _prepared(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
         try:
             async with asyncio.timeout(PREPARE_S):
                 return await self._preparation.prepare(table, asked)
         except TimeoutError:
             why = f"the registry is busy checking schemas, and did not finish this one within {PREPARE_S:.0f} seconds"
-            raise Refusal(TIMED_OUT, why, "Try again.") from None
+            raise RegistryError(TIMED_OUT, why, "Try again.") from None
 
-    async def _decided(self, shard: HostedSchemas | None, request: SchemasRequest) -> SchemasResponse:
+    async def _decided(self, shard: SchemaCoordinatorContext | None, request: SchemasRequest) -> SchemasResponse:
         """Decide on a request. Without a shard, the registry is empty."""
         asked = asked_in(request)
         table = SchemaTable() if shard is None else shard.state
@@ -146,11 +150,11 @@ class Registrar(Hosting[HostedSchemas]):
                     return _answered(decide(table))
                 if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones
                     return await shard.answer(request, partial(_outcome, decide, table, asked.validate_only))
-        except Refusal as refusal:
+        except RegistryError as refusal:
             return refused(refusal)
 
 
-def _answered(answer: Answer) -> SchemasResponse:
+def _answered(answer: RegistryResult) -> SchemasResponse:
     if answer.document is None:
         return SchemasResponse(204, b"")
     body = answer.document.encode() if isinstance(answer.document, str) else msgspec.json.encode(answer.document)
@@ -158,10 +162,10 @@ def _answered(answer: Answer) -> SchemasResponse:
 
 
 def _outcome(
-    decide: Decide, table: SchemaTable, validate_only: bool, waiter: Waiter
-) -> Outcome[Record, SchemasResponse]:
+    decide: DecideSchemaRequest, table: SchemaTable, validate_only: bool, waiter: ResponseHandle
+) -> CoordinatorResult[RegistryRecord, SchemasResponse]:
     try:
         answer = decide(table)
-    except Refusal as refusal:
-        return Outcome(replies=[(waiter, refused(refusal))])
-    return Outcome([] if validate_only else list(answer.records), [(waiter, _answered(answer))])
+    except RegistryError as refusal:
+        return CoordinatorResult(replies=[(waiter, refused(refusal))])
+    return CoordinatorResult([] if validate_only else list(answer.records), [(waiter, _answered(answer))])

@@ -8,15 +8,15 @@ import msgspec
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemasRequest, context_of, in_context, split_path, without_context
 
-from .records import Reference
-from .refusals import Refusal
+from .records import SchemaReference
+from .refusals import RegistryError
 
 TEXT_MAX = 1 << 20
 BODY_MAX = 4 * TEXT_MAX
 VERSION_MAX = (1 << 31) - 1
 
 
-class Asked(NamedTuple):
+class RegistryRequest(NamedTuple):
     """A request. Names in the path are decoded, and have their context."""
 
     method: str
@@ -41,7 +41,7 @@ class Asked(NamedTuple):
         return context_of(self.query.get("subject", ""))
 
 
-def asked_in(request: SchemasRequest) -> Asked:
+def asked_in(request: SchemasRequest) -> RegistryRequest:
     """Return what a request asks for. A context before its path becomes a part of the subject's name."""
     context, path = split_path(request.path)
     query = dict(request.query)
@@ -56,53 +56,53 @@ def asked_in(request: SchemasRequest) -> Asked:
             query["subjectPrefix"] = in_context(context, query.get("subjectPrefix", ""))
         case "schemas", *_:
             query["subject"] = in_context(context, query.get("subject", ""))
-    return Asked(
+    return RegistryRequest(
         request.method, path, query, request.body, request.properties, isinstance(request, ValidateSchemasRequest)
     )
 
 
-class Given(msgspec.Struct, rename="camel"):
+class SchemaBody(msgspec.Struct, rename="camel"):
     """The body of a request that has a schema."""
 
     schema: str = ""
     schema_type: str | None = None
-    references: tuple[Reference, ...] | None = None
+    references: tuple[SchemaReference, ...] | None = None
     metadata: Any = None
     rule_set: Any = None
     id: int | None = None
     version: int | None = None
 
 
-def body_of(asked: Asked, kind: Any, code: int) -> Any:
-    """Return the body as a value of the type ``kind``. Raises Refusal with ``code``."""
+def body_of(asked: RegistryRequest, kind: Any, code: int) -> Any:
+    """Return the body as a value of the type ``kind``. Raises RegistryError with ``code``."""
     try:
         return msgspec.json.decode(asked.body, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Refusal(code, f"the body of the request is not valid: {error}") from error
+        raise RegistryError(code, f"the body of the request is not valid: {error}") from error
 
 
-def given_in(asked: Asked) -> Given:
-    """Return the schema in the body. Raises Refusal."""
+def given_in(asked: RegistryRequest) -> SchemaBody:
+    """Return the schema in the body. Raises RegistryError."""
     if len(asked.body) > BODY_MAX:
-        raise Refusal(42209, f"the request has {len(asked.body)} bytes, more than {BODY_MAX}")
-    given: Given = body_of(asked, Given, 42201)
+        raise RegistryError(42209, f"the request has {len(asked.body)} bytes, more than {BODY_MAX}")
+    given: SchemaBody = body_of(asked, SchemaBody, 42201)
     if len(given.schema) > TEXT_MAX:
-        raise Refusal(42209, f"the schema has {len(given.schema)} characters, more than {TEXT_MAX}")
+        raise RegistryError(42209, f"the schema has {len(given.schema)} characters, more than {TEXT_MAX}")
     return given
 
 
 def version_number(text: str) -> int | None:
-    """Return the number of a version, or None for the latest. Raises Refusal."""
+    """Return the number of a version, or None for the latest. Raises RegistryError."""
     if text in ("latest", "-1"):
         return None
     if not text.isascii() or not text.isdecimal() or len(text) > 10 or not 1 <= int(text) <= VERSION_MAX:
-        raise Refusal(42202, f"{text[:50]!r} is no version: use a number from 1, or latest")
+        raise RegistryError(42202, f"{text[:50]!r} is no version: use a number from 1, or latest")
     return int(text)
 
 
 def check_subject(subject: str) -> str:
-    """Return the name. Raises Refusal if no subject can have it."""
+    """Return the name. Raises RegistryError if no subject can have it."""
     name = without_context(subject)
     if not name or name in ("__GLOBAL", "__EMPTY") or not subject.isprintable():
-        raise Refusal(42208, f"{subject[:100]!r} cannot be the name of a subject")
+        raise RegistryError(42208, f"{subject[:100]!r} cannot be the name of a subject")
     return subject

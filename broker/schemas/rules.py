@@ -2,14 +2,14 @@
 
 import msgspec
 
-from .refusals import Refusal
+from .refusals import RegistryError
 
 KINDS = ("TRANSFORM", "CONDITION")
 MODES_OF_READING = ("UPGRADE", "DOWNGRADE", "UPDOWN")
 MODES = (*MODES_OF_READING, "WRITE", "READ", "WRITEREAD")
 
 
-class Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
+class SchemaMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
     """People's notes about a schema: tags of its fields, properties, and the names of the secret properties."""
 
     tags: dict[str, list[str]] | None = None
@@ -17,7 +17,7 @@ class Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
     sensitive: list[str] | None = None
 
 
-class Rule(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+class SchemaRule(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     """Something that clients do with each record."""
 
     name: str = ""
@@ -36,46 +36,46 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
 class RuleSet(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     """The rules of a schema, by the moment when clients apply them."""
 
-    migration_rules: list[Rule] | None = None
-    domain_rules: list[Rule] | None = None
-    encoding_rules: list[Rule] | None = None
+    migration_rules: list[SchemaRule] | None = None
+    domain_rules: list[SchemaRule] | None = None
+    encoding_rules: list[SchemaRule] | None = None
     enable_at: str | None = None
 
 
-def metadata_in(found: object) -> Metadata | None:
-    """Return the metadata of a request. Raises Refusal."""
+def metadata_in(found: object) -> SchemaMetadata | None:
+    """Return the metadata of a request. Raises RegistryError."""
     try:
-        return msgspec.convert(found, Metadata | None)
+        return msgspec.convert(found, SchemaMetadata | None)
     except msgspec.ValidationError as error:
-        raise Refusal(42201, f"the metadata is not valid: {error}") from error
+        raise RegistryError(42201, f"the metadata is not valid: {error}") from error
 
 
 def rules_in(found: object) -> RuleSet | None:
-    """Return the rules of a request. Raises Refusal."""
+    """Return the rules of a request. Raises RegistryError."""
     try:
         rules = msgspec.convert(found, RuleSet | None)
     except msgspec.ValidationError as error:
-        raise Refusal(42210, f"the rules are not valid: {error}") from error
+        raise RegistryError(42210, f"the rules are not valid: {error}") from error
     if rules is not None:
         _check(rules.migration_rules, MODES_OF_READING)
         _check([*(rules.domain_rules or ()), *(rules.encoding_rules or ())], MODES[len(MODES_OF_READING) :])
     return rules
 
 
-def _check(rules: list[Rule] | None, modes: tuple[str, ...]) -> None:
+def _check(rules: list[SchemaRule] | None, modes: tuple[str, ...]) -> None:
     names = [rule.name for rule in rules or ()]
     for rule in rules or ():
         if not rule.name:
-            raise Refusal(42210, "a rule has no name")
+            raise RegistryError(42210, "a rule has no name")
         if names.count(rule.name) > 1:
-            raise Refusal(42210, f"two rules are called {rule.name[:100]!r}")
+            raise RegistryError(42210, f"two rules are called {rule.name[:100]!r}")
         if rule.kind not in (None, *KINDS):
-            raise Refusal(42210, f"the kind of {rule.name[:100]!r} must be {' or '.join(KINDS)}")
+            raise RegistryError(42210, f"the kind of {rule.name[:100]!r} must be {' or '.join(KINDS)}")
         if rule.mode not in (None, *modes):
-            raise Refusal(42210, f"the mode of {rule.name[:100]!r} must be one of {', '.join(modes)}")
+            raise RegistryError(42210, f"the mode of {rule.name[:100]!r} must be one of {', '.join(modes)}")
 
 
-def merged_metadata(first: Metadata | None, second: Metadata | None) -> Metadata | None:
+def merged_metadata(first: SchemaMetadata | None, second: SchemaMetadata | None) -> SchemaMetadata | None:
     """Return both. Properties of the second come before those of the first."""
     if first is None or second is None:
         return second if first is None else first
@@ -84,7 +84,7 @@ def merged_metadata(first: Metadata | None, second: Metadata | None) -> Metadata
         tags[field] = [*tags.get(field, ()), *(name for name in names if name not in tags.get(field, ()))]
     properties = {**(first.properties or {}), **(second.properties or {})}
     sensitive = list(dict.fromkeys([*(first.sensitive or ()), *(second.sensitive or ())]))
-    return Metadata(tags or None, properties or None, sensitive or None)
+    return SchemaMetadata(tags or None, properties or None, sensitive or None)
 
 
 def merged_rules(first: RuleSet | None, second: RuleSet | None) -> RuleSet | None:
@@ -99,5 +99,5 @@ def merged_rules(first: RuleSet | None, second: RuleSet | None) -> RuleSet | Non
     )
 
 
-def _by_name(first: list[Rule] | None, second: list[Rule] | None) -> list[Rule] | None:
+def _by_name(first: list[SchemaRule] | None, second: list[SchemaRule] | None) -> list[SchemaRule] | None:
     return list({rule.name: rule for rule in (*(first or ()), *(second or ()))}.values()) or None

@@ -6,26 +6,26 @@ from dataclasses import dataclass, field
 
 from msgspec import structs
 
-from ottla.protocol.schemas import DEFAULT_CONTEXT, Owner, context_of, in_context
+from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemaOwner, context_of, in_context
 from ottla.schemas.levels import DEFAULT
-from ottla.schemas.model import Other
+from ottla.schemas.model import ReferencedSchema
 
-from ..coordinator.outcome import Outcome
+from ..coordinator.outcome import CoordinatorResult
 from ..coordinator.timers import Timers
-from .kept import AnyVersion, KeptVersion, Packing
-from .records import Config, Highest, Mode, Record, Reference, Version
+from .kept import AnyVersion, CompressedVersion, SchemaCompressor
+from .records import HighestIds, RegistryConfig, RegistryMode, RegistryRecord, SchemaReference, SchemaVersion
 
-Place = tuple[str, int]
+SubjectVersion = tuple[str, int]
 """A subject and the number of a version."""
 
 
 @dataclass(slots=True)
-class Ids:
+class ContextIds:
     """The ids of one context. An id never gets another meaning."""
 
     highest: int = 0
     by_identity: dict[str, int] = field(default_factory=dict)
-    places: dict[int, tuple[Place, ...]] = field(default_factory=dict)
+    places: dict[int, tuple[SubjectVersion, ...]] = field(default_factory=dict)
 
 
 class SchemaTable:
@@ -34,38 +34,40 @@ class SchemaTable:
     def __init__(self) -> None:
         self.timers: Timers[str] = Timers()
         self.changes = 0
-        self._packing = Packing()
-        self._subjects: dict[str, dict[int, KeptVersion]] = {}
-        self._ids: defaultdict[str, Ids] = defaultdict(Ids)  # by context
-        self._users: defaultdict[Place, set[Place]] = defaultdict(set)  # the versions that refer to one
-        self._configs: dict[str, Config] = {}
+        self._packing = SchemaCompressor()
+        self._subjects: dict[str, dict[int, CompressedVersion]] = {}
+        self._ids: defaultdict[str, ContextIds] = defaultdict(ContextIds)  # by context
+        self._users: defaultdict[SubjectVersion, set[SubjectVersion]] = defaultdict(
+            set
+        )  # the versions that refer to one
+        self._configs: dict[str, RegistryConfig] = {}
         self._modes: dict[str, str] = {}
 
-    def replay(self, record: Record, written_ms: int) -> None:
+    def replay(self, record: RegistryRecord, written_ms: int) -> None:
         """See coordinator.hosted.State."""
         self.changes += 1
         match record.value:
-            case Version():  # first, since nearly all records are versions
+            case SchemaVersion():  # first, since nearly all records are versions
                 versions = self._subjects.get(record.subject)
                 if versions is None:
-                    self._add(KeptVersion.of(record.value, record.subject, self._packing))
+                    self._add(CompressedVersion.of(record.value, record.subject, self._packing))
                     return
                 self._remove(record)
                 beside = next(iter(versions.values()), record.value)
-                self._add(KeptVersion.of(record.value, beside.subject, self._packing))
-            case Highest(highest_ids=ids):
+                self._add(CompressedVersion.of(record.value, beside.subject, self._packing))
+            case HighestIds(highest_ids=ids):
                 for context, highest in ids.items():
                     self._ids[context].highest = max(self._ids[context].highest, highest)
-            case Config():
+            case RegistryConfig():
                 self._configs[record.subject] = record.value
-            case Mode(mode=mode):
+            case RegistryMode(mode=mode):
                 self._modes[record.subject] = mode
             case None if record.kind == "SCHEMA":
                 self._remove(record)
             case None:
                 (self._modes if record.kind == "MODE" else self._configs).pop(record.subject, None)
 
-    def _add(self, version: KeptVersion) -> None:
+    def _add(self, version: CompressedVersion) -> None:
         subject, schema_id = version.subject, version.id
         ids, place = self._ids[context_of(subject)], (subject, version.version)
         if schema_id > ids.highest:
@@ -79,7 +81,7 @@ class SchemaTable:
         for reference in version.references:
             self._users[place_of(version, reference)].add(place)
 
-    def _remove(self, record: Record) -> None:
+    def _remove(self, record: RegistryRecord) -> None:
         versions = self._subjects.get(record.subject, {})
         before = versions.pop(record.version, None)
         if before is None:
@@ -95,7 +97,7 @@ class SchemaTable:
     def loaded(self, now_s: float, now_ms: int) -> None:
         """See coordinator.hosted.State. The registry has no timeouts."""
 
-    def expire(self, key: str, now_s: float, now_ms: int) -> Outcome:  # type: ignore[type-arg]
+    def expire(self, key: str, now_s: float, now_ms: int) -> CoordinatorResult:  # type: ignore[type-arg]
         """See coordinator.hosted.State."""
         raise AssertionError("the registry has no timeouts")
 
@@ -109,16 +111,16 @@ class SchemaTable:
         """Return the contexts that have subjects, and the default one."""
         return sorted({DEFAULT_CONTEXT, *map(context_of, self._subjects)})
 
-    def versions(self, subject: str, *, deleted: bool = False) -> list[KeptVersion]:
+    def versions(self, subject: str, *, deleted: bool = False) -> list[CompressedVersion]:
         """Return a subject's versions, the oldest first."""
         found = sorted(self._subjects.get(subject, {}).items())
         return [version for _, version in found if deleted or not version.deleted]
 
-    def at(self, place: Place) -> KeptVersion | None:
+    def at(self, place: SubjectVersion) -> CompressedVersion | None:
         """Return a version, also a deleted one."""
         return self._subjects.get(place[0], {}).get(place[1])
 
-    def with_id(self, context: str, schema_id: int) -> list[KeptVersion]:
+    def with_id(self, context: str, schema_id: int) -> list[CompressedVersion]:
         """Return all versions with this id, also deleted ones."""
         return self._all_at(self._ids[context].places.get(schema_id, ())) if context in self._ids else []
 
@@ -131,7 +133,7 @@ class SchemaTable:
         """The highest id that each context ever had."""
         return {name: ids.highest for name, ids in self._ids.items()}
 
-    def referring_to(self, subject: str, version: int) -> list[KeptVersion]:
+    def referring_to(self, subject: str, version: int) -> list[CompressedVersion]:
         """Return the versions that use this one and exist."""
         return [each for each in self._all_at(self._users.get((subject, version), ())) if not each.deleted]
 
@@ -139,30 +141,30 @@ class SchemaTable:
         """Return whether any version uses this one. Deleted ones count: they still decode old records."""
         return bool(self._users.get((subject, version)))
 
-    def owners(self, versions: Iterable[KeptVersion]) -> list[Owner]:
+    def owners(self, versions: Iterable[CompressedVersion]) -> list[SchemaOwner]:
         """Return the subjects of these versions, and of all that refer to them. Deleted versions count."""
         own = {(version.subject, version.version) for version in versions}
-        referring: set[Place] = set()
+        referring: set[SubjectVersion] = set()
         pending = list(own)
         while pending:
             new = self._users.get(pending.pop(), set()) - referring
             referring |= new
             pending += new
         places = ((place, refers) for refers, found in ((False, own), (True, referring)) for place in found)
-        return sorted({Owner(place[0], refers, bool(self._users.get(place))) for place, refers in places})
+        return sorted({SchemaOwner(place[0], refers, bool(self._users.get(place))) for place, refers in places})
 
-    def _all_at(self, places: Iterable[Place]) -> list[KeptVersion]:
+    def _all_at(self, places: Iterable[SubjectVersion]) -> list[CompressedVersion]:
         return [self._subjects[subject][number] for subject, number in sorted(places)]
 
     # --- settings ----------------------------------------------------------------------------------------------------
 
-    def own_config(self, subject: str) -> Config | None:
+    def own_config(self, subject: str) -> RegistryConfig | None:
         """Return the settings of a subject, of a context such as ``:.staging:``, or, for an empty text, of all."""
         return self._configs.get(subject)
 
-    def config(self, subject: str) -> Config:
+    def config(self, subject: str) -> RegistryConfig:
         """Return the settings that apply to a subject."""
-        found = Config(compatibility_level=DEFAULT)
+        found = RegistryConfig(compatibility_level=DEFAULT)
         for each in reversed(_scopes(subject)):
             own = structs.asdict(self._configs.get(each, found))
             found = structs.replace(found, **{name: value for name, value in own.items() if value is not None})
@@ -182,14 +184,14 @@ def _scopes(subject: str) -> list[str]:
     return list(dict.fromkeys((subject, in_context(context_of(subject), ""), "")))
 
 
-def place_of(version: AnyVersion, reference: Reference) -> Place:
+def place_of(version: AnyVersion, reference: SchemaReference) -> SubjectVersion:
     """Return to which version a reference points. Without a context, it is in that of its schema."""
     return in_context(context_of(version.subject), reference.subject), reference.version
 
 
-def others_of(table: SchemaTable, context: str, references: Iterable[Reference]) -> tuple[Other, ...]:
+def others_of(table: SchemaTable, context: str, references: Iterable[SchemaReference]) -> tuple[ReferencedSchema, ...]:
     """Return the schemas behind references, each after those that it refers to itself."""
-    found: dict[tuple[Place, str], Other] = {}
+    found: dict[tuple[SubjectVersion, str], ReferencedSchema] = {}
     opened = set()
     pending = _named(context, references)
     while pending:
@@ -198,12 +200,12 @@ def others_of(table: SchemaTable, context: str, references: Iterable[Reference])
         if other is None or each in found:
             pending.pop()
         elif each in opened:
-            found[pending.pop()] = Other(name, other.schema)
+            found[pending.pop()] = ReferencedSchema(name, other.schema)
         else:
             opened.add(each)
             pending += _named(context_of(other.subject), other.references)
     return tuple(found.values())
 
 
-def _named(context: str, references: Iterable[Reference]) -> list[tuple[Place, str]]:
+def _named(context: str, references: Iterable[SchemaReference]) -> list[tuple[SubjectVersion, str]]:
     return [((in_context(context, each.subject), each.version), each.name) for each in reversed(tuple(references))]

@@ -7,13 +7,13 @@ from ottla.log.environment.clock import SystemClock
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import NO_SECURITY, Mode, Operation, ResourceType, Security
 
-from ..config import is_loopback
+from ..listener_addresses import is_loopback
 from .accounts import NO_ROLES
 from .acl_text import entry_text
 from .authorizer import Authorizer
 from .reauthorization import Reauthorization
 from .security_log import SecurityLog
-from .trial import Asking, Lack
+from .trial import MissingPermission, TrialSender
 
 ANONYMOUS = "User:ANONYMOUS"
 """The principal of clients that have not logged in."""
@@ -21,7 +21,7 @@ DECISIONS_MAX = 100_000
 _OF_DATA = ("read", "write")
 
 
-class Client(Asking, Protocol):
+class AuthenticatedClient(TrialSender, Protocol):
     """The sender of a request, with the roles that its login gives it."""
 
     @property
@@ -34,7 +34,7 @@ def is_private(host: str, *, has_tls: bool) -> bool:
     return has_tls or is_loopback(host)
 
 
-class Access:
+class AccessControl:
     """Decides about permissions. Only in mode ``on`` is anything refused.
 
     Decisions are remembered until users or ACLs change. Refusals are noted in ``log``.
@@ -90,7 +90,13 @@ class Access:
         )
 
     def is_permitted(
-        self, asking: Client, operation: Operation, resource_type: ResourceType, name: str, *, or_cluster: bool
+        self,
+        asking: AuthenticatedClient,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: str,
+        *,
+        or_cluster: bool,
     ) -> bool:
         """Return whether a request may do this, and note a refusal. In mode ``trial``, it may, but is noted too."""
         mode = self.mode
@@ -99,7 +105,7 @@ class Access:
         principal, host, roles = asking.principal, asking.host, asking.roles
         if self.allows(principal, host, operation, resource_type, name, roles):
             if self.log.audit.with_data and operation in _OF_DATA:
-                self.log.audit.used(asking, Lack(operation, resource_type, name))
+                self.log.audit.used(asking, MissingPermission(operation, resource_type, name))
             return True
         if or_cluster and self.allows(principal, host, operation, "cluster", CLUSTER, roles):
             return True
@@ -110,7 +116,9 @@ class Access:
             self.note_refusal(asking, operation, resource_type, name)
         return False
 
-    def note_refusal(self, asking: Client, operation: Operation, resource_type: ResourceType, name: str) -> None:
+    def note_refusal(
+        self, asking: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
+    ) -> None:
         """Note a refused request in the audit log, with the entry that decides."""
 
         def why() -> str:
@@ -119,7 +127,7 @@ class Access:
             )
             return "" if decided.entry is None else entry_text(decided.entry)
 
-        self.log.audit.refused(asking, Lack(operation, resource_type, name), why)
+        self.log.audit.refused(asking, MissingPermission(operation, resource_type, name), why)
 
     def may(
         self,

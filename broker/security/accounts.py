@@ -25,7 +25,7 @@ password, nor on whether the cluster knows the user."""
 NO_ROLES: frozenset[str] = frozenset()
 
 
-class Login(NamedTuple):
+class Authentication(NamedTuple):
     """A successful login.
 
     It ends if the user changes, since ``version`` changes then. With a token, it also ends when the token is removed or
@@ -56,16 +56,16 @@ def can_be_user(name: str) -> bool:
     return bool(name) and name.isprintable() and name not in RESERVED_NAMES
 
 
-def certified_login(user: str) -> Login | None:
+def certified_login(user: str) -> Authentication | None:
     """Return the login of a client whose certificate names this user, or None if no user can have this name."""
-    return Login(user, CERTIFIED) if can_be_user(user) else None
+    return Authentication(user, CERTIFIED) if can_be_user(user) else None
 
 
-class Step(NamedTuple):
+class SaslStep(NamedTuple):
     """The server's next message, and the login if the client is logged in now."""
 
     answer: bytes
-    login: Login | None = None
+    login: Authentication | None = None
 
 
 class Accounts:
@@ -100,12 +100,12 @@ class Accounts:
         )
         return Credential(mechanism, salt[:SALT_BYTES], ITERATIONS, stored_key, server_key)
 
-    def login(self, name: str) -> Login | None:
+    def login(self, name: str) -> Authentication | None:
         """Return a login as this user, or None if there is no such user."""
         user = self.security.users.get(name)
-        return None if user is None else Login(name, user.version)
+        return None if user is None else Authentication(name, user.version)
 
-    def is_valid(self, login: Login) -> bool:
+    def is_valid(self, login: Authentication) -> bool:
         """Return whether neither the user nor the token has changed since the login."""
         security = self.security
         user = security.users.get(login.user)

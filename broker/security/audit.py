@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from .trial import TEXT_MAX, Asking, Lack
+from .trial import TEXT_MAX, MissingPermission, TrialSender
 
 WAITING_MAX = 10_000
 """Limit for the lines that wait to be written. Further ones are counted and dropped."""
@@ -14,11 +14,11 @@ AGAIN_MS = 60_000
 """The same refusal, or use of data, is noted once in this time."""
 KNOWN_MAX = 10_000
 
-acting: ContextVar[Asking | None] = ContextVar("acting", default=None)
+acting: ContextVar[TrialSender | None] = ContextVar("acting", default=None)
 """The client whose request is being handled in this task, or None for the node itself."""
 
 
-class Line(NamedTuple):
+class AuditLine(NamedTuple):
     """Something that a client has done, or wanted to do."""
 
     time_ms: int
@@ -40,24 +40,24 @@ class Audit:
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
-        self._waiting: deque[Line] = deque()
+        self._waiting: deque[AuditLine] = deque()
         self._arrived = asyncio.Event()
-        self._noted: set[tuple[str, str, str, Lack]] = set()
+        self._noted: set[tuple[str, str, str, MissingPermission]] = set()
         self._forget_at_ms = 0
         self.with_data = False
         self.dropped = 0
 
-    def refused(self, asking: Asking, lack: Lack, why: Callable[[], str]) -> None:
+    def refused(self, asking: TrialSender, lack: MissingPermission, why: Callable[[], str]) -> None:
         """Note a refused request. ``why`` returns the entry that decided, if there is one."""
         if self._is_news("refused", asking, lack):
             self._add(asking, lack.operation, resource_of(lack), "refused", why())
 
-    def used(self, asking: Asking, lack: Lack) -> None:
+    def used(self, asking: TrialSender, lack: MissingPermission) -> None:
         """Note that a client reads or writes data."""
         if self._is_news("allowed", asking, lack):
             self._add(asking, lack.operation, resource_of(lack), "allowed", "")
 
-    def login_failed(self, asking: Asking, why: str) -> None:
+    def login_failed(self, asking: TrialSender, why: str) -> None:
         """Note a failed login."""
         self._add(asking, "log-in", "cluster", "failed", why)
 
@@ -65,7 +65,7 @@ class Audit:
         """Note a change of the cluster."""
         self._add(acting.get(), operation, resource, "done", detail)
 
-    def _is_news(self, outcome: str, asking: Asking, lack: Lack) -> bool:
+    def _is_news(self, outcome: str, asking: TrialSender, lack: MissingPermission) -> bool:
         now_ms = self._now_ms()
         if now_ms >= self._forget_at_ms:
             self._noted.clear()
@@ -79,7 +79,7 @@ class Audit:
         self._noted.add(key)
         return True
 
-    def _add(self, asking: Asking | None, operation: str, resource: str, outcome: str, detail: str) -> None:
+    def _add(self, asking: TrialSender | None, operation: str, resource: str, outcome: str, detail: str) -> None:
         if len(self._waiting) >= WAITING_MAX:
             self.dropped += 1
             return
@@ -87,10 +87,12 @@ class Audit:
             principal, host, program, port = "Node", "", "", ""
         else:
             principal, host, program, port = asking.principal, asking.host, asking.program[:TEXT_MAX], asking.port
-        self._waiting.append(Line(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail))
+        self._waiting.append(
+            AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail)
+        )
         self._arrived.set()
 
-    async def take(self, count: int) -> list[Line]:
+    async def take(self, count: int) -> list[AuditLine]:
         """Wait for lines, and return at most ``count``, the oldest first."""
         await self._arrived.wait()
         taken = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
@@ -99,6 +101,6 @@ class Audit:
         return taken
 
 
-def resource_of(lack: Lack) -> str:
+def resource_of(lack: MissingPermission) -> str:
     """Return a resource as people write it."""
     return "cluster" if lack.resource_type == "cluster" else f"{lack.resource_type}:{lack.name}"

@@ -23,7 +23,7 @@ _IMPLYING: dict[Operation, frozenset[Operation]] = {
 """Operations whose permission includes this one. A denial includes no other operation."""
 
 
-class Decision(NamedTuple):
+class AuthorizationResult(NamedTuple):
     """Whether an operation is allowed.
 
     ``entry`` is the entry that decides. It is None for super users, and if no entry applies.
@@ -90,14 +90,14 @@ class Authorizer:
         resource_type: ResourceType,
         name: str,
         roles: frozenset[str] = NO_ROLES,
-    ) -> Decision:
+    ) -> AuthorizationResult:
         """Return whether ``principal``, such as User:alice, may do this from the host with this IP address.
 
         Entries for the user's ``roles`` count like those for the user. If several entries decide, the same one is named
         on every node.
         """
         if principal in self._super:
-            return Decision(True)
+            return AuthorizationResult(True)
         implying = _IMPLYING.get(operation, frozenset())
         allowing: list[AclEntry] = []
         denying: list[AclEntry] = []
@@ -111,10 +111,10 @@ class Authorizer:
                 elif entry.operation in implying and entry.permission == "allow":
                     allowing.append(entry)
         if denying:
-            return Decision(False, min(denying))
+            return AuthorizationResult(False, min(denying))
         if allowing:
-            return Decision(True, min(allowing))
-        return Decision(self._of_all is not None and not self._is_covered(resource_type, name))
+            return AuthorizationResult(True, min(allowing))
+        return AuthorizationResult(self._of_all is not None and not self._is_covered(resource_type, name))
 
     def _is_covered(self, resource_type: ResourceType, name: str) -> bool:
         entries = None if self._of_all is None else self._of_all.get(resource_type)

@@ -9,7 +9,7 @@ import hashlib
 from base64 import urlsafe_b64decode
 from collections.abc import Awaitable, Callable
 
-from .accounts import Accounts, Login, LoginFailed, Step, check_authzid
+from .accounts import Accounts, Authentication, LoginFailed, SaslStep, check_authzid
 from .issuer.tokens import IssuedTokens
 
 TOKEN_BYTES = 32
@@ -27,7 +27,7 @@ class Tokens:
         self._now_ms = now_ms
         self._issued = issued
 
-    async def login(self, token: bytes) -> Login:
+    async def login(self, token: bytes) -> Authentication:
         """Return the login. Raises LoginFailed or TooManyLogins."""
         if token.count(b".") != 2:
             own = login_by_token(self._accounts, token, self._now_ms())
@@ -45,11 +45,11 @@ class Tokens:
 class BearerExchange:
     """One login. ``login`` finds out whom a token logs in. It raises LoginFailed or TooManyLogins."""
 
-    def __init__(self, login: Callable[[bytes], Awaitable[Login]]) -> None:
+    def __init__(self, login: Callable[[bytes], Awaitable[Authentication]]) -> None:
         self._login = login
         self._failed: LoginFailed | None = None
 
-    async def respond(self, message: bytes) -> Step:
+    async def respond(self, message: bytes) -> SaslStep:
         """Return the answer to the client's next message. Raises LoginFailed or TooManyLogins."""
         if self._failed is not None:
             raise self._failed
@@ -58,9 +58,9 @@ class BearerExchange:
             login = await self._login(token)
         except LoginFailed as failed:
             self._failed = failed
-            return Step(INVALID_TOKEN)
+            return SaslStep(INVALID_TOKEN)
         check_authzid(authzid, login.user)
-        return Step(b"", login)
+        return SaslStep(b"", login)
 
 
 def _read(message: bytes) -> tuple[str, bytes]:
@@ -76,7 +76,7 @@ def _read(message: bytes) -> tuple[str, bytes]:
     return authzid.removeprefix(b"a=").decode(errors="replace"), token.strip()
 
 
-def login_by_token(accounts: Accounts, token: bytes, now_ms: int) -> Login | None:
+def login_by_token(accounts: Accounts, token: bytes, now_ms: int) -> Authentication | None:
     """Return the login with a token, which is 32 bytes in URL-safe base64. None if the token is not valid."""
     try:
         raw = urlsafe_b64decode(token.rstrip(b"=") + b"=")

@@ -10,8 +10,8 @@ from ottla.protocol.security.refusals import refused_permission
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import Mode, Operation, ResourceType
 
-from .access import ANONYMOUS, Access
-from .accounts import NO_ROLES, Accounts, Login
+from .access import ANONYMOUS, AccessControl
+from .accounts import NO_ROLES, Accounts, Authentication
 
 SDK = "Ottla "
 """The beginning of the program's name if it is the SDK."""
@@ -34,10 +34,10 @@ class Caller:
 
     def __init__(
         self,
-        access: Access,
+        access: AccessControl,
         accounts: Accounts,
         host: str,
-        login: Login | None = None,
+        login: Authentication | None = None,
         *,
         principal: str = "",
         roles: frozenset[str] = NO_ROLES,

@@ -11,8 +11,8 @@ from .plain import TooManyLogins
 FIRST_DELAY_S, LAST_DELAY_S = 0.1, 2.0
 FORGOTTEN_S = 60.0
 """After this time without a failure, the first delay applies again."""
-REMEMBERED_MAX = 10_000
-WAITING_MAX = 20
+FAILED_HOSTS_MAX = 10_000
+DELAYED_MAX = 20
 """Limit for the logins of one address that wait for their answers."""
 
 
@@ -33,7 +33,7 @@ class FailedLogins:
     @contextmanager
     def attempt(self, host: str) -> Iterator[None]:
         """Count a login from this address until it is answered. Raises TooManyLogins if too many others wait."""
-        if self._waiting.get(host, 0) >= WAITING_MAX:
+        if self._waiting.get(host, 0) >= DELAYED_MAX:
             raise TooManyLogins("too many logins from this address wait for their answers")
         self._waiting[host] += 1
         try:
@@ -48,7 +48,7 @@ class FailedLogins:
         now_s = self._now_s()
         before = self._failures.pop((host, user), None)
         count = 0 if before is None or now_s - before.last_s > FORGOTTEN_S else before.number
-        while len(self._failures) >= REMEMBERED_MAX:
+        while len(self._failures) >= FAILED_HOSTS_MAX:
             del self._failures[next(iter(self._failures))]
         self._failures[host, user] = _Failures(count + 1, now_s)
         return float(min(LAST_DELAY_S, FIRST_DELAY_S * 2 ** min(count, 10)))

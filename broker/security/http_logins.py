@@ -10,13 +10,13 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.protocol.security.scram import SECRET_OWNER
 from ottla.raft.metadata.security.state import Security
 
-from .access import ANONYMOUS, Access, is_private
-from .accounts import NO_ROLES, Login, LoginFailed, certified_login
+from .access import ANONYMOUS, AccessControl, is_private
+from .accounts import NO_ROLES, Authentication, LoginFailed, certified_login
 from .bearer import Tokens
 from .caller import Caller
 from .issuer.tokens import IssuedTokens
@@ -43,7 +43,7 @@ class Challenge(NamedTuple):
     made_ms: int
 
 
-class Proved(NamedTuple):
+class ScramResult(NamedTuple):
     """The server's last message, and a token that opens connections."""
 
     text: str
@@ -61,11 +61,11 @@ class HttpLogins:
         security: Callable[[], Security],
         secret: bytes | None,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         security_log: SecurityLog | None = None,
         issued: IssuedTokens | None = None,
     ) -> None:
-        self.access = Access(security, security_log)
+        self.access = AccessControl(security, security_log)
         self._clock = clock
         key = chance.token_bytes(KEY_BYTES) if secret is None else hmac.digest(secret, b"http logins", "sha256")
         self._nonces = hmac.digest(key, b"nonces", "sha256")
@@ -79,13 +79,13 @@ class HttpLogins:
         )
         self._failed = self.access.log.failed
 
-    def left_s(self, login: Login | None) -> float | None:
+    def left_s(self, login: Authentication | None) -> float | None:
         """Return how many seconds are left until a login ends by itself, or None if it does not."""
         if login is None or login.expires_at_ms is None:
             return None
         return min((login.expires_at_ms - self._clock.now_ms()) / 1000, YEAR_S)
 
-    def console_token(self, login: Login) -> str:
+    def console_token(self, login: Authentication) -> str:
         """Return the token that a browser keeps in place of the password."""
         return self._of_console.make(login, self._clock.now_ms())
 
@@ -134,7 +134,7 @@ class HttpLogins:
         self.access.log.trial.logged_in(caller, ANONYMOUS)
         return caller
 
-    def of_login(self, login: Login | None, host: str, program: str, *, has_tls: bool = False) -> Caller:
+    def of_login(self, login: Authentication | None, host: str, program: str, *, has_tls: bool = False) -> Caller:
         """Return the caller with this login. A caller that knows the cluster's secret counts as a node."""
         is_node = login is not None and login.user == SECRET_OWNER
         return Caller(self.access, self._accounts, host, login, is_node=is_node, program=program, has_tls=has_tls)
@@ -157,7 +157,7 @@ class HttpLogins:
             self.access.log.trial.logged_in(caller, ANONYMOUS)
         return caller
 
-    async def _login(self, kind: str, text: str, host: str, *, has_tls: bool) -> Login:
+    async def _login(self, kind: str, text: str, host: str, *, has_tls: bool) -> Authentication:
         if kind == "basic":
             if not is_private(host, has_tls=has_tls):
                 raise LoginFailed(
@@ -187,7 +187,7 @@ class HttpLogins:
         made_ms = self._clock.now_ms()
         return Challenge(self._exchange(first, made_ms).respond(first.encode()).answer.decode(), made_ms)
 
-    async def prove(self, first: str, made_ms: int, last: str, host: str) -> Proved:
+    async def prove(self, first: str, made_ms: int, last: str, host: str) -> ScramResult:
         """Answer the client's last message. Raises LoginFailed or TooManyLogins."""
         now_ms = self._clock.now_ms()
         with self._failed.attempt(host):
@@ -203,7 +203,7 @@ class HttpLogins:
                 raise
         assert step.login is not None
         self._failed.succeeded(host, step.login.user)
-        return Proved(step.answer.decode(), self._sessions.make(step.login, now_ms))
+        return ScramResult(step.answer.decode(), self._sessions.make(step.login, now_ms))
 
     def _exchange(self, first: str, made_ms: int) -> ScramExchange:
         made = made_ms.to_bytes(8, "big", signed=True)

@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeVar
 
 from ottla.raft.metadata.security.state import Credential
 
-from .accounts import HASHES, Accounts, Login, LoginFailed, check_authzid
+from .accounts import HASHES, Accounts, Authentication, LoginFailed, check_authzid
 
 T = TypeVar("T")
 
@@ -54,7 +54,7 @@ def read_plain(message: bytes) -> Password:
 
 
 class _Good(NamedTuple):
-    login: Login
+    login: Authentication
     until_s: float
 
 
@@ -100,7 +100,7 @@ class Passwords:
         self._good: dict[bytes, _Good] = {}
         self._hashing = hashing
 
-    async def check(self, sent: Password) -> Login:
+    async def check(self, sent: Password) -> Authentication:
         """Return the login. Raises LoginFailed or TooManyLogins."""
         login = self._accounts.login(sent.user)
         digest = hmac.digest(self._key, sent.user.encode() + b"\0" + sent.password, "sha256")

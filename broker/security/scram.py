@@ -16,7 +16,7 @@ from base64 import b64decode, b64encode
 
 from ottla.raft.metadata.security.state import Credential, Mechanism
 
-from .accounts import HASHES, Accounts, Login, LoginFailed, Step, check_authzid
+from .accounts import HASHES, Accounts, Authentication, LoginFailed, SaslStep, check_authzid
 
 _FIRST = re.compile(
     rb"(?P<header>[ny],(?:a=(?P<authzid>[^,]*))?,)(?P<bare>n=(?P<name>[^,]+),r=(?P<nonce>[^,]+)(?:,.*)?)"
@@ -34,16 +34,16 @@ class ScramExchange:
         self._accounts = accounts
         self._more = nonce.encode()
         self._user = ""
-        self._login: Login | None = None
+        self._login: Authentication | None = None
         self._credential: Credential | None = None
         self._header = self._messages = b""
         self._nonces: tuple[bytes, ...] = ()
 
-    def respond(self, message: bytes) -> Step:
+    def respond(self, message: bytes) -> SaslStep:
         """Return the answer to the client's next message. Raises LoginFailed."""
         return self._first(message) if self._credential is None else self._last(message, self._credential)
 
-    def _first(self, message: bytes) -> Step:
+    def _first(self, message: bytes) -> SaslStep:
         found = _FIRST.fullmatch(message)
         if found is None:
             raise LoginFailed("", "the first message of SCRAM is not valid")
@@ -55,9 +55,9 @@ class ScramExchange:
         self._header, self._nonces = found["header"], (nonce, found["nonce"] + nonce)
         answer = b"r=%b,s=%b,i=%d" % (nonce, b64encode(credential.salt), credential.iterations)
         self._messages = found["bare"] + b"," + answer
-        return Step(answer)
+        return SaslStep(answer)
 
-    def _last(self, message: bytes, credential: Credential) -> Step:
+    def _last(self, message: bytes, credential: Credential) -> SaslStep:
         without_proof, _, proof = message.rpartition(b",p=")  # a nonce may contain p= too, but no comma
         found = _LAST.fullmatch(without_proof)
         if found is None or _decoded(found["header"]) != self._header or found["nonce"] not in self._nonces:
@@ -68,7 +68,7 @@ class ScramExchange:
         matches = hmac.compare_digest(hashlib.new(self._hash, client_key).digest(), credential.stored_key)
         if not matches or self._login is None:
             raise LoginFailed(self._user, "wrong user or password")
-        return Step(b"v=" + b64encode(hmac.digest(credential.server_key, signed, self._hash)), self._login)
+        return SaslStep(b"v=" + b64encode(hmac.digest(credential.server_key, signed, self._hash)), self._login)
 
 
 def _name(encoded: bytes) -> str:

@@ -12,7 +12,7 @@ import msgspec
 from ottla.protocol.security.scram import SALT_BYTES, SECRET_OWNER, credential_for, password_of_secret
 from ottla.raft.metadata.security.state import ITERATIONS_MIN, Credential, Mechanism, Security
 
-from .accounts import Accounts, Login
+from .accounts import Accounts, Authentication
 
 
 class AccountsAndOwner(Accounts):
@@ -36,10 +36,10 @@ class AccountsAndOwner(Accounts):
         """See Accounts.credential."""
         return self._of_secret if self._is_owner(name) else super().credential(name, mechanism)
 
-    def login(self, name: str) -> Login | None:
+    def login(self, name: str) -> Authentication | None:
         """See Accounts.login."""
-        return Login(name, 0) if self._is_owner(name) else super().login(name)
+        return Authentication(name, 0) if self._is_owner(name) else super().login(name)
 
-    def is_valid(self, login: Login) -> bool:
+    def is_valid(self, login: Authentication) -> bool:
         """See Accounts.is_valid."""
         return self._is_owner(login.user) or super().is_valid(login)

@@ -8,7 +8,7 @@ from ottla.raft.metadata.security.state import Mode
 from .audit import Audit
 from .failures import FailedLogins
 from .plain import Hashing
-from .trial import NO_LOGIN, Asking, Trial
+from .trial import NO_LOGIN, Trial, TrialSender
 
 
 class Attempt(NamedTuple):
@@ -29,14 +29,14 @@ class SecurityLog:
         self.failed = FailedLogins(clock.monotonic)
         self.hashing = Hashing()
 
-    def not_logged_in(self, mode: Mode, asking: Asking) -> None:
+    def not_logged_in(self, mode: Mode, asking: TrialSender) -> None:
         """Note a request without a login, which is refused or would be in mode ``on``."""
         if mode == "trial":
             self.trial.note(asking, NO_LOGIN)
         elif mode == "on":
             self.audit.refused(asking, NO_LOGIN, str)
 
-    def login_failed(self, asking: Asking, user: str, why: str) -> None:
+    def login_failed(self, asking: TrialSender, user: str, why: str) -> None:
         """Note a failed login as this user."""
         self.audit.login_failed(Attempt(f"User:{user}" if user else "", asking.host, asking.program, asking.port), why)
 

@@ -13,7 +13,7 @@ import hmac
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
-from .accounts import Accounts, Login
+from .accounts import Accounts, Authentication
 
 PREFIX, CONSOLE_PREFIX = "s1.", "c1."
 LIFE_MS, CONSOLE_LIFE_MS = 600_000, 12 * 3_600_000
@@ -29,13 +29,13 @@ class SessionTokens:
         self._accounts = accounts
         self._key = key
 
-    def make(self, login: Login, now_ms: int) -> str:
+    def make(self, login: Authentication, now_ms: int) -> str:
         """Return a token for a client that has just logged in."""
         name, expires_at_ms = login.user.encode(), now_ms + self.life_ms
         mac = self._mac(expires_at_ms, login.version, name)
         return self.prefix + urlsafe_b64encode(_FIXED.pack(expires_at_ms, login.version, mac) + name).decode()
 
-    def login(self, token: str, now_ms: int) -> Login | None:
+    def login(self, token: str, now_ms: int) -> Authentication | None:
         """Return the login that the token stands for. None if the token is not valid, or the user has changed."""
         try:
             data = urlsafe_b64decode(token.removeprefix(self.prefix))
@@ -46,7 +46,11 @@ class SessionTokens:
             return None
         if not hmac.compare_digest(mac, self._mac(expires_at_ms, version, name)) or expires_at_ms <= now_ms:
             return None
-        login = Login(user, version, None, expires_at_ms, is_console=True) if self._of_console else Login(user, version)
+        login = (
+            Authentication(user, version, None, expires_at_ms, is_console=True)
+            if self._of_console
+            else Authentication(user, version)
+        )
         return login if self._accounts.is_valid(login) else None
 
     def _mac(self, expires_at_ms: int, version: int, name: bytes) -> bytes:

@@ -12,7 +12,7 @@ LOG_IN = "log-in"
 TEXT_MAX = 200
 
 
-class Asking(Protocol):
+class TrialSender(Protocol):
     """The sender of a request: the principal, the IP address, and how the program calls itself."""
 
     @property
@@ -32,7 +32,7 @@ class Asking(Protocol):
         """How the client is connected: ``kafka``, ``sdk`` or ``http``."""
 
 
-class Source(NamedTuple):
+class TrialClient(NamedTuple):
     """A client whose requests would be refused."""
 
     principal: str
@@ -40,7 +40,7 @@ class Source(NamedTuple):
     host: str
 
 
-class Lack(NamedTuple):
+class MissingPermission(NamedTuple):
     """A permission that a client lacks."""
 
     operation: str
@@ -48,13 +48,13 @@ class Lack(NamedTuple):
     name: str
 
 
-NO_LOGIN = Lack(LOG_IN, "cluster", "")
+NO_LOGIN = MissingPermission(LOG_IN, "cluster", "")
 
 
 _NOTHING: dict[tuple[str, str, str], list[int]] = {}
 
 
-class Times(NamedTuple):
+class Occurrences(NamedTuple):
     """How often something would have been refused, and when for the last time."""
 
     requests: int
@@ -72,8 +72,8 @@ class Trial:
         self._distinct = 0
         self.left_out = 0  # requests that would be refused for a reason that is not remembered
 
-    def note(self, asking: Asking, lack: tuple[str, str, str], roles: frozenset[str] = NO_ROLES) -> None:
-        """Count a request that mode ``on`` would refuse to a client with these roles. ``lack`` has a Lack's fields."""
+    def note(self, asking: TrialSender, lack: tuple[str, str, str], roles: frozenset[str] = NO_ROLES) -> None:
+        """Count a request that mode ``on`` would refuse to a client with these roles. ``lack`` has a MissingPermission's fields."""
         source = (asking.principal, asking.program, asking.host)
         times = self._seen.get(source, _NOTHING).get(lack)
         if times is None:
@@ -87,7 +87,7 @@ class Trial:
         times[0] += 1
         times[1] = self._now_ms()
 
-    def logged_in(self, asking: Asking, anonymous: str) -> None:
+    def logged_in(self, asking: TrialSender, anonymous: str) -> None:
         """Forget what this program lacked before it logged in. If another one like it does not, it is noted again."""
         if self._seen:
             lacks = self._seen.pop((anonymous, asking.program, asking.host), None)
@@ -99,11 +99,11 @@ class Trial:
         self._roles.clear()
         self._distinct = self.left_out = 0
 
-    def roles_of(self, source: Source) -> frozenset[str]:
+    def roles_of(self, source: TrialClient) -> frozenset[str]:
         """Return the roles of a client."""
         return self._roles.get(source, NO_ROLES)
 
-    def __iter__(self) -> Iterator[tuple[Source, Lack, Times]]:
+    def __iter__(self) -> Iterator[tuple[TrialClient, MissingPermission, Occurrences]]:
         for source, lacks in self._seen.items():
             for lack, times in lacks.items():
-                yield Source(*source), Lack(*lack), Times(*times)
+                yield TrialClient(*source), MissingPermission(*lack), Occurrences(*times)

@@ -13,14 +13,14 @@ from pathlib import Path
 
 import structlog
 
-from ottla.log.cleaning.cleaner import Rewriting, Source, note_dirty
+from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
 from ottla.log.cleaning.cleaning_plan import CleaningPlan, groups_by_size, plan_cleaning
 from ottla.log.cleaning.compaction import CleaningStats, CompactionRules
 from ottla.log.cleaning.key_map import KeyMap
 from ottla.log.cleaning.retention import expired_count
 from ottla.log.cleaning.transactions import CleanedTransactions
 from ottla.log.directory.directories import Logs
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
@@ -39,7 +39,7 @@ _END = object()
 
 
 @dataclass(frozen=True, slots=True)
-class HousekeepingSettings:
+class LogCleanerSettings:
     """The pauses between checks of the logs. ``dedupe_buffer_bytes`` is the memory for the keys of one compaction."""
 
     retention_check_s: float = 300.0
@@ -48,7 +48,7 @@ class HousekeepingSettings:
 
 
 @dataclass(slots=True)
-class Tally:
+class CleanerTotals:
     """Counts of deleted segments and cleanings since the start."""
 
     deleted_segments: int = 0
@@ -57,7 +57,7 @@ class Tally:
     cleaned: CleaningStats = field(default_factory=CleaningStats)
 
 
-class Housekeeper:
+class LogCleaner:
     """Applies retention and compaction to all logs of a node.
 
     ``high_watermark`` returns None for a log that does not, or no longer, belong to a replica. A log that is being
@@ -70,10 +70,10 @@ class Housekeeper:
         logs: Logs,
         storage: Storage,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         high_watermark: Callable[[PartitionLog], Offset | None],
         run_blocking: RunBlocking,
-        settings: HousekeepingSettings,
+        settings: LogCleanerSettings,
         beside: Sequence[Callable[[], Awaitable[None]]] = (),
         must_rest: Callable[[], bool] = lambda: False,
         make_room: Callable[[], None] = lambda: None,
@@ -82,7 +82,7 @@ class Housekeeper:
 
         No compaction begins while ``must_rest`` returns true. ``make_room`` frees a little space on a full disk.
         """
-        self.tally = Tally()
+        self.tally = CleanerTotals()
         self._logs = logs
         self._storage = storage
         self._clock = clock
@@ -292,7 +292,7 @@ class Housekeeper:
         keys = KeyMap(self._settings.dedupe_buffer_bytes, plan.first_dirty)
         aborted = partition_log.aborted_transactions(Offset(0), segments[-1].next_offset)
         transactions = CleanedTransactions(aborted, partition_log.epochs_of_markers())
-        dirty = [Source.of(segment) for segment in segments[plan.cleanable - plan.dirty :]]
+        dirty = [CleanableSegment.of(segment) for segment in segments[plan.cleanable - plan.dirty :]]
         await self._in_pieces(note_dirty(self._storage, dirty, keys, transactions))
         rules = CompactionRules(
             keys,
@@ -323,7 +323,7 @@ class Housekeeper:
             log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
             return False
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
-        rewriting = Rewriting(self._storage, [Source.of(s) for s in group], rules, interval, stats)
+        rewriting = SegmentRewriter(self._storage, [CleanableSegment.of(s) for s in group], rules, interval, stats)
         await self._in_pieces(rewriting.run())
         new = rewriting.segment
         if new is None:
@@ -384,4 +384,4 @@ def _may_expire(partition_log: PartitionLog) -> bool:
     return not config.is_restoring and (limited or first.next_offset <= partition_log.log_start_offset)
 
 
-__all__ = ["Housekeeper", "HousekeepingSettings", "Tally"]
+__all__ = ["LogCleaner", "LogCleanerSettings", "CleanerTotals"]

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 
 import structlog
 
-from ottla.log.cleaning.cleaner import Source
+from ottla.log.cleaning.cleaner import CleanableSegment
 from ottla.log.cleaning.scrub import check_read, scrub
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.log.environment.storage import Storage
@@ -42,7 +42,7 @@ class Scrubber:
         fail: Callable[[Replica, LogError], None],
         storage: Storage,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         run_blocking: RunBlocking,
         interval_s: float,
     ) -> None:
@@ -134,7 +134,7 @@ class Scrubber:
 
     async def _scrub_segment(self, replica: Replica, segment: Segment) -> None:
         partition_log = replica.log
-        cuts, epochs, source = partition_log.cuts, partition_log.epochs, Source.of(segment)
+        cuts, epochs, source = partition_log.cuts, partition_log.epochs, CleanableSegment.of(segment)
         moves = partition_log.moves
         try:
             gaps = await self._run_blocking(lambda: partition_log.has_gaps)

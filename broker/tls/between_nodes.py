@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from ottla.raft.metadata.security.state import Security
 
 from .certificates import Certificates
-from .contexts import BadCertificate, Loaded
+from .contexts import BadCertificate, LoadedCertificate
 
 if TYPE_CHECKING:
     from ottla.raft.peers.session import PeerTls
@@ -34,7 +34,7 @@ class _ToNode(ssl.SSLObject):
 NodesContext.sslobject_class = _ToNode
 
 
-def nodes_context(loaded: Loaded) -> ssl.SSLContext:
+def nodes_context(loaded: LoadedCertificate) -> ssl.SSLContext:
     """Return the context with which this node connects to others.
 
     Certificates of the cluster's own CA name the cluster and the node. Others must have the host's name.
@@ -62,7 +62,7 @@ class TlsBetweenNodes:
         self._certificates = certificates
         self._security = security
         self._is_demanded = False
-        self._of: Loaded | None = None
+        self._of: LoadedCertificate | None = None
         self._context: ssl.SSLContext | None = None
 
     def context(self) -> ssl.SSLContext | None:

@@ -8,8 +8,8 @@ import structlog
 from ottla.log.environment.run_blocking import RunBlocking
 from ottla.wire.tls import ServerContext
 
-from .contexts import BadCertificate, Loaded
-from .sources import Source
+from .contexts import BadCertificate, LoadedCertificate
+from .sources import CertificateSource
 
 log = structlog.get_logger(__name__)
 
@@ -23,10 +23,10 @@ class Certificates:
     ``problem`` tells why the node has none, or not the newest one.
     """
 
-    source: Source | None = None
+    source: CertificateSource | None = None
 
     def __init__(self, run_blocking: RunBlocking = asyncio.to_thread) -> None:
-        self.now: Loaded | None = None
+        self.now: LoadedCertificate | None = None
         self.problem = "the node has no source of certificates"
         self._begun = False
         self._run_blocking = run_blocking

@@ -33,7 +33,7 @@ _GROUP = re.compile(r"\$([0-9])")
 _SPECIAL = re.compile(r'([,+"\\<>;=]|^[ #]| $)')
 
 
-class Rule(NamedTuple):
+class PrincipalMappingRule(NamedTuple):
     """One rule. An empty pattern stands for DEFAULT."""
 
     pattern: str
@@ -41,7 +41,7 @@ class Rule(NamedTuple):
     case: str = ""
 
 
-def parse_rules(text: str) -> tuple[Rule, ...]:
+def parse_rules(text: str) -> tuple[PrincipalMappingRule, ...]:
     """Parse the rules of a setting. Raises ConfigError."""
     rules, place = [], 0
     while place < len(text.rstrip()):
@@ -51,7 +51,7 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
                 f"ssl.principal.mapping.rules is not valid from {text[place : place + 50]!r} on.",
                 hint="For example RULE:^CN=(.*?),.*$/$1/L,DEFAULT",
             )
-        rules.append(Rule("") if found[1] else Rule(found[2], found[3], found[4]))
+        rules.append(PrincipalMappingRule("") if found[1] else PrincipalMappingRule(found[2], found[3], found[4]))
         place = found.end()
     for rule in rules:
         if rule.pattern:
@@ -72,7 +72,7 @@ def _compiled(pattern: str) -> Any:
         raise ConfigError(f"ssl.principal.mapping.rules: {pattern!r} is no RE2 regular expression: {error}.") from error
 
 
-def apply_rules(rules: tuple[Rule, ...], name: str) -> str:
+def apply_rules(rules: tuple[PrincipalMappingRule, ...], name: str) -> str:
     """Return the user that a DN stands for, or "" if no rule matches."""
     for rule in rules:
         if not rule.pattern:
@@ -114,7 +114,7 @@ class ClientCertificates(NamedTuple):
 
     kafka: str = OFF
     http: str = OFF
-    rules: tuple[Rule, ...] = (Rule(""),)
+    rules: tuple[PrincipalMappingRule, ...] = (PrincipalMappingRule(""),)
 
     def user_of(self, *, is_own_ca: bool) -> Callable[[Mapping[str, Any]], str]:
         """Return the function that finds the user of a certificate."""

@@ -21,7 +21,7 @@ STEPS_MAX = 10
 _HOST_KINDS = ("DNS", "IP Address")
 
 
-class Files(NamedTuple):
+class CertificateFiles(NamedTuple):
     """The files of a certificate. Without ``key``, that is in the same file as the certificate.
 
     ``ca`` has the CAs that other nodes' certificates come from. None stands for those that this machine trusts.
@@ -32,7 +32,7 @@ class Files(NamedTuple):
     ca: Path | None
 
 
-class Loaded(NamedTuple):
+class LoadedCertificate(NamedTuple):
     """A certificate that can be used: the context of a server, and when it expires. ``names`` are those of the host.
 
     ``ca`` has the CAs of the nodes as PEM. None stands for those that this machine trusts. ``uri`` is the name of the
@@ -54,7 +54,7 @@ class BadCertificate(ConfigError):
     code = "OTTLA-BAD-CERTIFICATE"
 
 
-def load(files: Files, clients: ClientCertificates = NOBODY_IS_ASKED) -> Loaded:
+def load(files: CertificateFiles, clients: ClientCertificates = NOBODY_IS_ASKED) -> LoadedCertificate:
     """Read the files, and try the certificate as a client would. Raises BadCertificate."""
     server = _server(files)
     try:
@@ -77,10 +77,10 @@ def load(files: Files, clients: ClientCertificates = NOBODY_IS_ASKED) -> Loaded:
             context.user_of = clients.user_of(is_own_ca=bool(uri))
     ca = None if files.ca is None else files.ca.read_bytes()
     expires_ms = int(ssl.cert_time_to_seconds(str(told["notAfter"]))) * 1000
-    return Loaded(server, kafka, ca, names, expires_ms, uri)
+    return LoadedCertificate(server, kafka, ca, names, expires_ms, uri)
 
 
-def _server(files: Files) -> ServerContext:
+def _server(files: CertificateFiles) -> ServerContext:
     server = ServerContext(ssl.PROTOCOL_TLS_SERVER)
     server.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
@@ -94,7 +94,7 @@ def _server(files: Files) -> ServerContext:
     return server
 
 
-def _why(error: ssl.SSLError, files: Files) -> str:
+def _why(error: ssl.SSLError, files: CertificateFiles) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return f"the key in {files.key or files.certificate} does not belong to the certificate."
     return f"{files.certificate} and its key cannot be read: {error.reason or 'they are no PEM files'}."

@@ -1,4 +1,4 @@
-"""Makes a certificate in a short process: python -m ottla.broker.tls.issue, with an Order on standard input.
+"""Makes a certificate in a short process: python -m ottla.broker.tls.issue, with an CertificateRequest on standard input.
 
 So a node that runs never loads ``cryptography``.
 """
@@ -17,7 +17,7 @@ TIMEOUT_S = 60.0
 BAD_KEY = "the public key is none of the curve P-256 as PEM"
 
 
-class Order(msgspec.Struct, frozen=True):
+class CertificateRequest(msgspec.Struct, frozen=True):
     """A certificate to make. The results are ``ca.pem`` and ``node.pem`` in ``directory``, which has the key, too."""
 
     secret: bytes
@@ -42,7 +42,7 @@ class NotIssued(Exception):
         return str(self) == BAD_KEY
 
 
-def issue(order: Order, mark: str = "") -> str:
+def issue(order: CertificateRequest, mark: str = "") -> str:
     """Let another process make a certificate, and wait for it. Blocks. Raises NotIssued.
 
     ``mark`` becomes the first line of the file. Returns the certificate if it is that of a worker.
@@ -59,7 +59,7 @@ def issue(order: Order, mark: str = "") -> str:
     return ran.stdout.decode()
 
 
-def make(order: Order) -> None:
+def make(order: CertificateRequest) -> None:
     """Make the certificate in this process. Raises ValueError, OSError."""
     from .authority import authority_of, node_certificate, worker_certificate, worker_key
 
@@ -92,6 +92,6 @@ def _write(path: Path, content: bytes) -> None:
 
 if __name__ == "__main__":
     try:
-        make(msgspec.json.decode(sys.stdin.buffer.read(), type=Order))
+        make(msgspec.json.decode(sys.stdin.buffer.read(), type=CertificateRequest))
     except (ValueError, OSError, ImportError) as error:
         sys.exit(str(error))

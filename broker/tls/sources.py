@@ -11,8 +11,8 @@ from typing import Protocol
 from ottla.raft.peers.secrets import accepted
 
 from .client_names import NOBODY_IS_ASKED, ClientCertificates
-from .contexts import BadCertificate, Files, Loaded, load
-from .issue import CA_FILE, NODE_FILE, NotIssued, Order, issue
+from .contexts import BadCertificate, CertificateFiles, LoadedCertificate, load
+from .issue import CA_FILE, NODE_FILE, CertificateRequest, NotIssued, issue
 
 RENEWED_MS = 30 * 86_400_000
 """A certificate of the own CA is valid for 90 days, and renewed so long before its end."""
@@ -20,33 +20,33 @@ PAUSE_MS = 600_000
 """If a certificate cannot be renewed, the node tries again after this time."""
 
 
-class Source(Protocol):
+class CertificateSource(Protocol):
     """Provides a certificate, and notices when there should be another one."""
 
-    def load(self) -> Loaded:
+    def load(self) -> LoadedCertificate:
         """Return the certificate. Raises BadCertificate."""
         ...
 
-    def has_news(self, now: Loaded | None) -> bool:
+    def has_news(self, now: LoadedCertificate | None) -> bool:
         """Return whether ``load`` may give something better than the certificate that is used ``now``."""
         ...
 
 
-class GivenFiles:
+class ConfiguredFiles:
     """The files that the settings name."""
 
-    def __init__(self, files: Files, clients: ClientCertificates = NOBODY_IS_ASKED) -> None:
+    def __init__(self, files: CertificateFiles, clients: ClientCertificates = NOBODY_IS_ASKED) -> None:
         self._files = files
         self._clients = clients
         self._seen: object = None
 
-    def load(self) -> Loaded:
-        """See Source.load."""
+    def load(self) -> LoadedCertificate:
+        """See CertificateSource.load."""
         self._seen = self._look()
         return load(self._files, self._clients)
 
-    def has_news(self, now: Loaded | None) -> bool:
-        """See Source.has_news. A file that was refused is read again when it changes."""
+    def has_news(self, now: LoadedCertificate | None) -> bool:
+        """See CertificateSource.has_news. A file that was refused is read again when it changes."""
         return self._look() != self._seen
 
     def _look(self) -> object:
@@ -79,15 +79,15 @@ class OwnCertificate:
     ) -> None:
         self._clients = clients
         other = next((each for each in accepted(secret) if each != secret), None)
-        self._order = Order(bytes(secret), other, str(directory), node, sorted(set(names)), uri)
-        self._files = Files(directory / NODE_FILE, None, directory / CA_FILE)
+        self._order = CertificateRequest(bytes(secret), other, str(directory), node, sorted(set(names)), uri)
+        self._files = CertificateFiles(directory / NODE_FILE, None, directory / CA_FILE)
         self._now_ms = now_ms
         self._again_ms = 0
         known = "\0".join([uri, *self._order.names]).encode() + b"\0" + (other or b"")
         self._mark = hmac.digest(secret, known, "sha256").hex()
 
-    def load(self) -> Loaded:
-        """See Source.load. It takes half a second if a certificate must be made."""
+    def load(self) -> LoadedCertificate:
+        """See CertificateSource.load. It takes half a second if a certificate must be made."""
         try:
             if self._is_ours():
                 found = load(self._files, self._clients)
@@ -102,15 +102,17 @@ class OwnCertificate:
             raise BadCertificate(f"this node cannot make a certificate: {error}.") from error
         return load(self._files, self._clients)
 
-    def has_news(self, now: Loaded | None) -> bool:
-        """See Source.has_news."""
+    def has_news(self, now: LoadedCertificate | None) -> bool:
+        """See CertificateSource.has_news."""
         return (now is None or self._is_due(now)) and self._now_ms() >= self._again_ms
 
     def certify_worker(self, public_key: str, names: list[str], uri: str) -> str:
         """Return a certificate of the same CA for the port of a worker, as PEM. Raises NotIssued."""
-        return issue(Order(self._order.secret, None, "", "Ottla worker", names, uri, worker_key=public_key))
+        return issue(
+            CertificateRequest(self._order.secret, None, "", "Ottla worker", names, uri, worker_key=public_key)
+        )
 
-    def _is_due(self, found: Loaded) -> bool:
+    def _is_due(self, found: LoadedCertificate) -> bool:
         return self._now_ms() >= found.expires_ms - RENEWED_MS
 
     def _is_ours(self) -> bool:

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
+from ottla.broker.errors import ApiError
 from ottla.log.batch.markers import Marker
 from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition
 from ottla.log.partition.producer_state import OpenTransaction
@@ -19,21 +20,21 @@ from ottla.protocol.hanging_transactions import AbortHangingRequest, HangingTran
 from ..control.controller_channel import LinkLost
 from ..control.transaction_messages import (
     FIND_MAX,
-    Answer,
-    Ask,
-    FindTransactions,
-    FoundTransactions,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    FindTransactionsRequest,
+    FindTransactionsResponse,
     KnownTransaction,
     OpenInPartition,
     PartitionMarker,
 )
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from .coordinator import TransactionCoordinator
-from .marker_writer import Append, write_markers
+from .marker_writer import AppendMarker, write_markers
 
 
-class Open(NamedTuple):
+class OpenPartitionTransaction(NamedTuple):
     """An open transaction of a partition that this broker leads."""
 
     replica: Replica
@@ -57,9 +58,9 @@ class Open(NamedTuple):
         return HangingTransaction(*self.replica.name, producer_id, epoch, first_offset)
 
 
-def open_in(replica: Replica) -> list[Open]:
+def open_in(replica: Replica) -> list[OpenPartitionTransaction]:
     """Return the open transactions of a partition, oldest first."""
-    return [Open(replica, replica.leader_epoch, each) for each in replica.log.open_transactions()]
+    return [OpenPartitionTransaction(replica, replica.leader_epoch, each) for each in replica.log.open_transactions()]
 
 
 class HangingTransactions:
@@ -69,8 +70,8 @@ class HangingTransactions:
         self,
         manager: ReplicaManager,
         coordinator: TransactionCoordinator,
-        ask: Callable[[BrokerId, Ask], Awaitable[Answer]],
-        append: Append,
+        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        append: AppendMarker,
         commit_timeout_s: float,
     ) -> None:
         self._manager = manager
@@ -80,18 +81,18 @@ class HangingTransactions:
         self._commit_timeout_s = commit_timeout_s
 
     async def find(self) -> list[HangingTransaction]:
-        """Return all hanging transactions. Raises Refused if not every coordinator answers."""
+        """Return all hanging transactions. Raises ApiError if not every coordinator answers."""
         found = [each for replica in self._manager.led for each in open_in(replica)]
         known = await self.known(found)
         hanging = [each for each, name in zip(found, known, strict=True) if name is None and each.is_unchanged]
         return [each.described for each in hanging]
 
     async def abort(self, request: AbortHangingRequest) -> HangingTransaction:
-        """Abort one hanging transaction, and return it. Raises Refused."""
+        """Abort one hanging transaction, and return it. Raises ApiError."""
         found = self._require(request)
         [known] = await self.known([found])
         if known is not None:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_TXN_STATE,
                 f"the coordinator of the transactional id {known.transactional_id} knows the transaction, and "
                 + ("has committed it" if known.is_committed else "will end it"),
@@ -100,34 +101,34 @@ class HangingTransactions:
             await self.end(found, commits=False, coordinator_epoch=request.coordinator_epoch)
         return found.described
 
-    def _require(self, request: AbortHangingRequest) -> Open:
+    def _require(self, request: AbortHangingRequest) -> OpenPartitionTransaction:
         topic = self._manager.image.topics.get(request.topic)
         if topic is None or request.partition >= len(topic.partitions):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {request.topic}-{request.partition}"
             )
         replica = self._manager.find(TopicIdPartition(topic.topic_id, request.partition))
         if replica is None or replica.leader is None:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{request.topic}-{request.partition} is led by another broker"
             )
         found = next((each for each in open_in(replica) if each.transaction.producer_id == request.producer_id), None)
         if found is None:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.UNKNOWN_PRODUCER_ID,
                 f"producer {request.producer_id} has no open transaction in {replica.name}",
             )
         if request.producer_epoch not in (None, found.transaction.producer_epoch):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_PRODUCER_EPOCH,
                 f"the transaction has producer epoch {found.transaction.producer_epoch}, not {request.producer_epoch}",
             )
         return found
 
-    async def known(self, transactions: Sequence[Open]) -> list[KnownTransaction | None]:
+    async def known(self, transactions: Sequence[OpenPartitionTransaction]) -> list[KnownTransaction | None]:
         """Return what the coordinators know of each transaction; None if it is unknown to all.
 
-        Raises Refused if not every coordinator answers.
+        Raises ApiError if not every coordinator answers.
         """
         known: list[KnownTransaction | None] = []
         for start in range(0, len(transactions), FIND_MAX):
@@ -137,7 +138,7 @@ class HangingTransactions:
             )
             answers = await asyncio.gather(
                 *(
-                    self._known_at(leader, FindTransactions(numbers, asked))
+                    self._known_at(leader, FindTransactionsRequest(numbers, asked))
                     for leader, numbers in (await self._coordinators()).items()
                 )
             )
@@ -145,30 +146,34 @@ class HangingTransactions:
         return known
 
     async def _coordinators(self) -> dict[BrokerId, tuple[int, ...]]:
-        """Return the leaders of all partitions of `__transaction_state`. Raises Refused if one has none."""
+        """Return the leaders of all partitions of `__transaction_state`. Raises ApiError if one has none."""
         topic = await self._coordinator.require_topic()
         led: defaultdict[BrokerId, tuple[int, ...]] = defaultdict(tuple)
         for number, partition in enumerate(topic.partitions):
             if partition.leader is None:
-                raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{topic.name}-{number} has no leader")
+                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{topic.name}-{number} has no leader")
             led[partition.leader] += (number,)
         return led
 
-    async def _known_at(self, leader: BrokerId, question: FindTransactions) -> tuple[KnownTransaction | None, ...]:
+    async def _known_at(
+        self, leader: BrokerId, question: FindTransactionsRequest
+    ) -> tuple[KnownTransaction | None, ...]:
         try:
             answer = await self._ask(leader, question)
         except LinkLost as lost:
-            raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
-        if not isinstance(answer, FoundTransactions) or len(answer.transactions) != len(question.transactions):
-            why = answer.message if isinstance(answer, FoundTransactions) else str(answer)[:300]
-            raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"node {leader} cannot tell its transactions: {why}")
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        if not isinstance(answer, FindTransactionsResponse) or len(answer.transactions) != len(question.transactions):
+            why = answer.message if isinstance(answer, FindTransactionsResponse) else str(answer)[:300]
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"node {leader} cannot tell its transactions: {why}")
         return answer.transactions
 
-    async def end(self, hanging: Open, *, commits: bool, coordinator_epoch: int | None = None) -> None:
-        """Write a marker, and return once it is committed. Raises Refused."""
+    async def end(
+        self, hanging: OpenPartitionTransaction, *, commits: bool, coordinator_epoch: int | None = None
+    ) -> None:
+        """Write a marker, and return once it is committed. Raises ApiError."""
         replica, _, transaction = hanging
         if not hanging.is_unchanged:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.CONCURRENT_TRANSACTIONS,
                 f"producer {transaction.producer_id} has just sent to {replica.name}, or ended its transaction there",
             )
@@ -178,4 +183,4 @@ class HangingTransactions:
         marked = PartitionMarker(*replica.name, marker, raises_epoch=False)
         [error] = await write_markers(self._manager, [marked], self._append, self._commit_timeout_s)
         if error:
-            raise Refused(error, f"{replica.name} has not committed the end of the transaction: {error.name}")
+            raise ApiError(error, f"{replica.name} has not committed the end of the transaction: {error.name}")

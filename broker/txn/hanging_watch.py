@@ -4,12 +4,13 @@ import asyncio
 
 import structlog
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.turns import in_turns
 from ottla.log.model import LeaderEpoch, Offset, ProducerId
 
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .hanging import HangingTransactions, Open, open_in
+from .hanging import HangingTransactions, OpenPartitionTransaction, open_in
 
 log = structlog.get_logger(__name__)
 
@@ -20,7 +21,7 @@ GRACE_S = 300.0
 _Key = tuple[Replica, LeaderEpoch, ProducerId, Offset]
 
 
-class HangingWatch:
+class HangingTransactionMonitor:
     """Asks the coordinators about old transactions in the partitions that this broker leads.
 
     A new leader asks at once about those that began under an earlier one, because an unclean election may have lost
@@ -39,13 +40,13 @@ class HangingWatch:
             await asyncio.sleep(LOOK_S)
             try:
                 await self.look()
-            except Refused as refused:  # the next look asks again
+            except ApiError as refused:  # the next look asks again
                 log.info("transactions.not_compared", problem=str(refused))
             except Exception:  # a bug; the node can do without this
                 log.exception("transactions.not_compared")
 
     async def look(self) -> None:
-        """End the hanging ones among the transactions that are due. Raises Refused if a coordinator cannot tell.
+        """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator cannot tell.
 
         One that is certainly committed has only lost its marker, and gets it again.
         """
@@ -63,7 +64,7 @@ class HangingWatch:
             )
         )
 
-    async def _due(self) -> list[Open]:
+    async def _due(self) -> list[OpenPartitionTransaction]:
         """Return the transactions about which to ask now."""
         before, self._ask_at_s = self._ask_at_s, {}
         now_s = self._manager.clock.monotonic()
@@ -76,20 +77,20 @@ class HangingWatch:
                     due.append(each)
         return due
 
-    async def _end(self, hanging: Open, *, commits: bool) -> None:
+    async def _end(self, hanging: OpenPartitionTransaction, *, commits: bool) -> None:
         described = hanging.described
         place = {"partition": str(hanging.replica.name), "producer": described.producer_id, "commits": commits}
         try:
             await self._hanging.end(hanging, commits=commits)
-        except Refused as refused:
+        except ApiError as refused:
             log.warning("transaction.hanging", **place, problem=str(refused))
         else:
             log.warning("transaction.hanging.ended", **place, first_offset=described.first_offset)
 
 
-def _key(each: Open) -> _Key:
+def _key(each: OpenPartitionTransaction) -> _Key:
     return each.replica, each.leader_epoch, each.transaction.producer_id, each.transaction.first_offset
 
 
-def _is_inherited(each: Open) -> bool:
+def _is_inherited(each: OpenPartitionTransaction) -> bool:
     return each.replica.log.epoch_of(each.transaction.first_offset) != each.leader_epoch

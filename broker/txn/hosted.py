@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from ottla.log.batch.records import BatchBuilder
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.failpoints import failpoint
 from ottla.log.environment.run_blocking import RunBlocking
@@ -14,35 +15,37 @@ from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import TransactionRequest, TransactionResponse
 
-from ..coordinator.hosted import RETRY_S, Hosted
-from ..coordinator.outcome import Declined, Waiter
+from ..coordinator.hosted import RETRY_S, CoordinatorContext
+from ..coordinator.outcome import ResponseHandle
 from ..coordinator.stored_records import read_records
-from ..replication.replica import Refused, Replica
-from .records import Transaction, TransactionRecord, decode_record, encode_key, encode_value
-from .shard import Outcome, TransactionShard
+from ..replication.replica import Replica
+from .records import TransactionMetadata, TransactionRecord, decode_record, encode_key, encode_value
+from .shard import TransactionResult, TransactionShard
 
 log = structlog.get_logger(__name__)
 
-End = Callable[[str, Transaction, int, Callable[[], bool]], Awaitable[bool]]
+CompleteTransaction = Callable[[str, TransactionMetadata, int, Callable[[], bool]], Awaitable[bool]]
 """See MarkerSender.end."""
 
 
-class HostedTransactions(Hosted[TransactionShard, TransactionRecord, TransactionRequest, TransactionResponse]):
+class TransactionCoordinatorContext(
+    CoordinatorContext[TransactionShard, TransactionRecord, TransactionRequest, TransactionResponse]
+):
     """One shard of transactional ids in one leader epoch. ``state`` is valid only after ``loaded``."""
 
     what = "the transactional id"
 
     def __init__(
-        self, replica: Replica, state: TransactionShard, clock: Clock, commit_timeout_s: float, end: End
+        self, replica: Replica, state: TransactionShard, clock: Clock, commit_timeout_s: float, end: CompleteTransaction
     ) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
         self._end_transaction = end
         self._ending: dict[str, asyncio.Task[None]] = {}
-        self._held: defaultdict[str, dict[Waiter, TransactionRequest]] = defaultdict(dict)
+        self._held: defaultdict[str, dict[ResponseHandle, TransactionRequest]] = defaultdict(dict)
 
     @staticmethod
     def encode(records: list[TransactionRecord], now_ms: int) -> bytes:
-        """See Hosted.encode."""
+        """See CoordinatorContext.encode."""
         builder = BatchBuilder()
         for name, transaction in records:
             value = None if transaction is None else encode_value(transaction)
@@ -51,16 +54,16 @@ class HostedTransactions(Hosted[TransactionShard, TransactionRecord, Transaction
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
-        """See Hosted.decode. Records of later releases are passed over."""
+        """See CoordinatorContext.decode. Records of later releases are passed over."""
         found, end = read_records(data, decode_record, "transactions.bad_record")
         return [(record, time_ms) for record, _, time_ms in found], end
 
     def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
-        """See Hosted.refusal."""
+        """See CoordinatorContext.refusal."""
         return TransactionResponse(error, message=message)
 
     async def load(self, run_blocking: RunBlocking) -> bool:
-        """See Hosted.load. Transactions that were decided are ended again."""
+        """See CoordinatorContext.load. Transactions that were decided are ended again."""
         loaded = await super().load(run_blocking)
         if loaded:
             self._end_decided(list(self.state.decided))
@@ -90,7 +93,7 @@ class HostedTransactions(Hosted[TransactionShard, TransactionRecord, Transaction
                     if await self._end_transaction(name, transaction, self.epoch, lambda: self.leads):
                         self._complete(name)
                     return
-                except Refused as refused:
+                except ApiError as refused:
                     log.warning("transaction.not_completed", transactional_id=name, problem=str(refused))
                 except Exception:  # a bug; readers wait for the end of this transaction, so it is tried again
                     log.exception("transaction.not_ended", transactional_id=name)
@@ -108,27 +111,27 @@ class HostedTransactions(Hosted[TransactionShard, TransactionRecord, Transaction
             for waiter in held:
                 self._ask_again(waiter)
 
-    def decide(self, request: TransactionRequest, until_s: float, waiter: Waiter) -> Outcome:
-        """Decide on a request. If the transaction before has not ended, this happens when it has. Raises Declined.
+    def decide(self, request: TransactionRequest, until_s: float, waiter: ResponseHandle) -> TransactionResult:
+        """Decide on a request. If the transaction before has not ended, this happens when it has. Raises ApiError.
 
         If it has not ended at ``until_s``, the answer is CONCURRENT_TRANSACTIONS.
         """
         now_s = self._clock.monotonic()
         try:
             return self.state.answer(request, waiter, now_s, self._clock.now_ms())
-        except Declined as declined:
+        except ApiError as declined:
             if declined.error is not ErrorCode.CONCURRENT_TRANSACTIONS or now_s >= until_s:
                 raise
         name = request.transactional_id
         self._held[name][waiter] = request
         asyncio.get_running_loop().call_later(until_s - now_s, self._stop_holding, name, waiter)
-        return Outcome()
+        return TransactionResult()
 
-    def _stop_holding(self, name: str, waiter: Waiter) -> None:
+    def _stop_holding(self, name: str, waiter: ResponseHandle) -> None:
         if name in self._held and self._held[name].pop(waiter, None) is not None:
             self._ask_again(waiter)
 
-    def _ask_again(self, waiter: Waiter) -> None:
+    def _ask_again(self, waiter: ResponseHandle) -> None:
         """Answer CONCURRENT_TRANSACTIONS to a request on which nothing was decided."""
         if not waiter.done() and waiter not in self._promised:
             message = "the transaction before has not ended in all partitions yet"
@@ -139,12 +142,12 @@ class HostedTransactions(Hosted[TransactionShard, TransactionRecord, Transaction
         records = self.state.expired_ids(self._clock.now_ms()) if self.leads and self.loaded else []
         if records:
             try:
-                self.carry_out(Outcome(records))
-            except Refused as refused:
+                self.carry_out(TransactionResult(records))
+            except ApiError as refused:
                 log.warning("transactions.not_swept", problem=str(refused))
 
     def close(self) -> None:
-        """See Hosted.close."""
+        """See CoordinatorContext.close."""
         super().close()
         for task in list(self._ending.values()):
             task.cancel()

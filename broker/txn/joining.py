@@ -5,15 +5,16 @@ Without that, nobody would end the transaction in this partition.
 
 from collections.abc import Awaitable, Callable
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import ProducerEpoch
 from ottla.protocol.committed_offsets import TransactionOf
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 
-Join = Callable[[AddToTransactionRequest], Awaitable[TransactionResponse]]
-"""Asks the coordinator of a transactional id. Raises Refused if there is none."""
+AddPartitions = Callable[[AddToTransactionRequest], Awaitable[TransactionResponse]]
+"""Asks the coordinator of a transactional id. Raises ApiError if there is none."""
 
 _FINAL = frozenset(
     {
@@ -27,8 +28,10 @@ _FINAL = frozenset(
 """Errors of the coordinator that another attempt does not change."""
 
 
-async def join_transaction(join: Join, replica: Replica, transaction: TransactionOf, *, retry: ErrorCode) -> None:
-    """Return in the step in which a batch of the transaction may be appended. Raises Refused if it may not be.
+async def join_transaction(
+    join: AddPartitions, replica: Replica, transaction: TransactionOf, *, retry: ErrorCode
+) -> None:
+    """Return in the step in which a batch of the transaction may be appended. Raises ApiError if it may not be.
 
     Clients of Produce and of groups retry after different errors, so the caller names the one for ``retry``.
     """
@@ -45,12 +48,12 @@ async def join_transaction(join: Join, replica: Replica, transaction: Transactio
         ended = replica.log.markers_of(producer)
         try:
             response = await join(ask)
-        except Refused as refused:
-            raise Refused(_told(refused.error, retry), str(refused)) from refused
+        except ApiError as refused:
+            raise ApiError(_told(refused.error, retry), str(refused)) from refused
         if response.error:
-            raise Refused(_told(response.error, retry), response.message)
+            raise ApiError(_told(response.error, retry), response.message)
         if response.missing:
-            raise Refused(
+            raise ApiError(
                 ErrorCode.TRANSACTION_ABORTABLE,
                 f"{replica.name} is not in the producer's transaction: abort it, and begin a new one",
             )

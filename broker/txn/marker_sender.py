@@ -12,9 +12,9 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage
 
 from ..control.controller_channel import LinkLost
-from ..control.transaction_messages import MARKERS_MAX, MarkersWritten, PartitionMarker, WriteMarkers
-from .peers import TransactionPeers
-from .records import State, Transaction
+from ..control.transaction_messages import MARKERS_MAX, PartitionMarker, WriteMarkersRequest, WriteMarkersResponse
+from .peers import CoordinatorClient
+from .records import TransactionMetadata, TransactionState
 from .table import RAISES_EPOCH
 
 log = structlog.get_logger(__name__)
@@ -35,7 +35,7 @@ class MarkerSender:
     def __init__(
         self,
         image: Callable[[], MetadataImage],
-        peers: TransactionPeers,
+        peers: CoordinatorClient,
         count: Callable[[str], Awaitable[int | None]],
     ) -> None:
         self._image = image
@@ -44,9 +44,11 @@ class MarkerSender:
         self._outbox: defaultdict[BrokerId, list[tuple[PartitionMarker, Written]]] = defaultdict(list)
         self._sending: set[asyncio.Task[None]] = set()
 
-    async def end(self, name: str, transaction: Transaction, coordinator_epoch: int, leads: Callable[[], bool]) -> bool:
+    async def end(
+        self, name: str, transaction: TransactionMetadata, coordinator_epoch: int, leads: Callable[[], bool]
+    ) -> bool:
         """Write the markers of one transaction. Returns False if this broker is no longer its coordinator."""
-        commits = transaction.state is State.PREPARE_COMMIT
+        commits = transaction.state is TransactionState.PREPARE_COMMIT
         marker = Marker(transaction.producer_id, ProducerEpoch(transaction.epoch), commits, coordinator_epoch)
         raises = transaction.version == RAISES_EPOCH
         left, pause_s, rounds = set(transaction.partitions), PAUSE_FIRST_S, 0
@@ -101,8 +103,8 @@ class MarkerSender:
     async def _send(self, leader: BrokerId, posted: list[tuple[PartitionMarker, Written]]) -> None:
         errors: tuple[ErrorCode, ...] = ()
         try:
-            answer = await self._peers.ask(leader, WriteMarkers(tuple(marker for marker, _ in posted)))
-            if isinstance(answer, MarkersWritten) and len(answer.errors) == len(posted):
+            answer = await self._peers.ask(leader, WriteMarkersRequest(tuple(marker for marker, _ in posted)))
+            if isinstance(answer, WriteMarkersResponse) and len(answer.errors) == len(posted):
                 errors = answer.errors
         except LinkLost as lost:
             log.info("transaction.leader_unreachable", broker=leader, problem=str(lost))

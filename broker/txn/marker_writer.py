@@ -3,16 +3,16 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 
 from ..control.transaction_messages import PartitionMarker
-from ..coordinator.outcome import Declined
-from ..replication.replica import Refused, Replica
+from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
-Append = Callable[[Replica, PartitionMarker], Offset]
-"""Appends a marker and returns the log's end. Raises Refused or Declined."""
+AppendMarker = Callable[[Replica, PartitionMarker], Offset]
+"""Appends a marker and returns the log's end. Raises ApiError or ApiError."""
 
 
 class _Commit:
@@ -33,7 +33,7 @@ class _Commit:
 
 
 async def write_markers(
-    manager: ReplicaManager, markers: Sequence[PartitionMarker], append: Append, timeout_s: float
+    manager: ReplicaManager, markers: Sequence[PartitionMarker], append: AppendMarker, timeout_s: float
 ) -> list[ErrorCode]:
     """Append all markers, and return the result of each once it is committed, in order."""
     waiting = [_begin(manager, marker, append) for marker in markers]
@@ -44,7 +44,7 @@ async def write_markers(
 
 
 def _begin(
-    manager: ReplicaManager, asked: PartitionMarker, append: Append
+    manager: ReplicaManager, asked: PartitionMarker, append: AppendMarker
 ) -> ErrorCode | tuple[Replica, Offset, _Commit]:
     topic = manager.image.topics.get(asked.topic)
     if topic is None:
@@ -54,7 +54,7 @@ def _begin(
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
     try:
         end = append(replica, asked)
-    except (Refused, Declined) as refused:
+    except ApiError as refused:
         return refused.error
     commit = _Commit()
     replica.when_committed(end, commit)

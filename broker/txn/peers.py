@@ -5,29 +5,29 @@ from collections.abc import Awaitable, Callable
 
 from ottla.log.model import BrokerId
 
-from ..control.asking import AskingLink
+from ..control.asking import RpcChannel
 from ..control.controller_channel import LinkLost
-from ..control.transaction_messages import Answer, Ask
+from ..control.transaction_messages import CoordinatorRequest, CoordinatorResponse
 
-Link = AskingLink[Ask, Answer]
+CoordinatorChannel = RpcChannel[CoordinatorRequest, CoordinatorResponse]
 
 
-class TransactionPeers:
+class CoordinatorClient:
     """``dial`` opens a link to another broker, and raises LinkLost. ``answer`` answers this broker's own questions."""
 
     def __init__(
         self,
         local: BrokerId,
-        dial: Callable[[BrokerId], Awaitable[Link]],
-        answer: Callable[[Ask], Awaitable[Answer]],
+        dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
+        answer: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
     ) -> None:
         self._local = local
         self._dial = dial
         self._answer = answer
-        self._links: dict[BrokerId, asyncio.Task[Link]] = {}
+        self._links: dict[BrokerId, asyncio.Task[CoordinatorChannel]] = {}
         self._closed = False
 
-    async def ask(self, broker: BrokerId, question: Ask) -> Answer:
+    async def ask(self, broker: BrokerId, question: CoordinatorRequest) -> CoordinatorResponse:
         """Return a broker's answer. Raises LinkLost."""
         if broker == self._local:
             return await self._answer(question)
@@ -38,7 +38,7 @@ class TransactionPeers:
             link.close()  # a stream that carries nothing may stay open for long
             raise
 
-    async def _link(self, broker: BrokerId) -> Link:
+    async def _link(self, broker: BrokerId) -> CoordinatorChannel:
         if self._closed:
             raise LinkLost("this node is stopping")
         dialing = self._links.get(broker)
@@ -48,7 +48,7 @@ class TransactionPeers:
             dialing = self._links[broker] = asyncio.create_task(self._open(broker), name=f"transaction-link-{broker}")
         return await asyncio.shield(dialing)
 
-    async def _open(self, broker: BrokerId) -> Link:
+    async def _open(self, broker: BrokerId) -> CoordinatorChannel:
         return await self._dial(broker)
 
     async def close(self) -> None:
@@ -58,5 +58,5 @@ class TransactionPeers:
         for dialing in links:
             dialing.cancel()
         for found in await asyncio.gather(*links, return_exceptions=True):
-            if isinstance(found, AskingLink):
+            if isinstance(found, RpcChannel):
                 found.close()

@@ -17,7 +17,19 @@ from typing import NamedTuple
 
 from ottla.log.model import ProducerId, TopicPartition
 
-from ..coordinator.record_wire import BadRecord, Reader, compact, compact_array, i8, i16, i32, i64, string, tags, varint
+from ..coordinator.record_wire import (
+    BadCoordinatorRecord,
+    RecordCursor,
+    compact,
+    compact_array,
+    i8,
+    i16,
+    i32,
+    i64,
+    string,
+    tags,
+    varint,
+)
 
 NO_PRODUCER = ProducerId(-1)
 NO_EPOCH = -1
@@ -27,7 +39,7 @@ KEY_VERSION, VALUE_VERSION = 0, 1
 _PREVIOUS, _NEXT, _VERSION, _LAST_EPOCH = 0, 1, 2, 1000
 
 
-class State(IntEnum):
+class TransactionState(IntEnum):
     """The state of a transactional id, with Kafka's numbers."""
 
     EMPTY = 0
@@ -40,21 +52,21 @@ class State(IntEnum):
     @property
     def is_decided(self) -> bool:
         """Whether a transaction is decided, but not all of its partitions know it yet."""
-        return self in (State.PREPARE_COMMIT, State.PREPARE_ABORT)
+        return self in (TransactionState.PREPARE_COMMIT, TransactionState.PREPARE_ABORT)
 
 
-STATE_NAMES: Mapping[State, str] = {
-    State.EMPTY: "Empty",
-    State.ONGOING: "Ongoing",
-    State.PREPARE_COMMIT: "PrepareCommit",
-    State.PREPARE_ABORT: "PrepareAbort",
-    State.COMPLETE_COMMIT: "CompleteCommit",
-    State.COMPLETE_ABORT: "CompleteAbort",
+STATE_NAMES: Mapping[TransactionState, str] = {
+    TransactionState.EMPTY: "Empty",
+    TransactionState.ONGOING: "Ongoing",
+    TransactionState.PREPARE_COMMIT: "PrepareCommit",
+    TransactionState.PREPARE_ABORT: "PrepareAbort",
+    TransactionState.COMPLETE_COMMIT: "CompleteCommit",
+    TransactionState.COMPLETE_ABORT: "CompleteAbort",
 }
 """Kafka's names of the states."""
 
 
-class Transaction(NamedTuple):
+class TransactionMetadata(NamedTuple):
     """The present transaction of one transactional id, or the last one.
 
     ``version`` is 2 if the end of the transaction raises the epoch (KIP-890), and 0 otherwise. ``last_epoch`` is the
@@ -65,7 +77,7 @@ class Transaction(NamedTuple):
     producer_id: ProducerId
     epoch: int
     timeout_ms: int
-    state: State = State.EMPTY
+    state: TransactionState = TransactionState.EMPTY
     partitions: frozenset[TopicPartition] = frozenset()
     updated_ms: int = -1
     started_ms: int = -1
@@ -79,7 +91,7 @@ class TransactionRecord(NamedTuple):
     """The new value of a transactional id. None removes it."""
 
     transactional_id: str
-    transaction: Transaction | None
+    transaction: TransactionMetadata | None
 
 
 def encode_key(transactional_id: str) -> bytes:
@@ -87,7 +99,7 @@ def encode_key(transactional_id: str) -> bytes:
     return i16(KEY_VERSION) + string(transactional_id)
 
 
-def encode_value(transaction: Transaction) -> bytes:
+def encode_value(transaction: TransactionMetadata) -> bytes:
     """Return a record's value."""
     tagged = {
         _PREVIOUS: (transaction.previous_producer_id, NO_PRODUCER, i64),
@@ -110,8 +122,8 @@ def encode_value(transaction: Transaction) -> bytes:
     )
 
 
-def _encode_topics(transaction: Transaction) -> bytes:
-    if transaction.state is State.EMPTY:
+def _encode_topics(transaction: TransactionMetadata) -> bytes:
+    if transaction.state is TransactionState.EMPTY:
         return varint(0)
     by_topic = groupby(sorted(transaction.partitions), key=lambda each: each.topic)
     topics = [(topic, [each.partition for each in partitions]) for topic, partitions in by_topic]
@@ -119,22 +131,22 @@ def _encode_topics(transaction: Transaction) -> bytes:
 
 
 def decode_record(key: bytes, value: bytes | None) -> TransactionRecord | None:
-    """Return the record, or None if a later release has written it. Raises BadRecord."""
-    reader = Reader(key)
+    """Return the record, or None if a later release has written it. Raises BadCoordinatorRecord."""
+    reader = RecordCursor(key)
     if reader.i16() != KEY_VERSION:
         return None
     transactional_id = reader.string()
     return TransactionRecord(transactional_id, None if value is None else _decode_value(value))
 
 
-def _decode_value(value: bytes) -> Transaction:
-    reader = Reader(value)
+def _decode_value(value: bytes) -> TransactionMetadata:
+    reader = RecordCursor(value)
     version = reader.i16()
     if version != VALUE_VERSION:
-        raise BadRecord(f"a transaction has version {version}, not {VALUE_VERSION}")
+        raise BadCoordinatorRecord(f"a transaction has version {version}, not {VALUE_VERSION}")
     producer_id, epoch, timeout_ms, state = ProducerId(reader.i64()), reader.i16(), reader.i32(), reader.i8()
-    if state not in set(State):
-        raise BadRecord(f"a transaction has the unknown state {state}")
+    if state not in set(TransactionState):
+        raise BadCoordinatorRecord(f"a transaction has the unknown state {state}")
 
     def topic() -> list[TopicPartition]:
         name = reader.compact()
@@ -149,11 +161,11 @@ def _decode_value(value: bytes) -> Transaction:
     def number(tag: int, default: int) -> int:
         return int.from_bytes(tagged[tag], "big", signed=True) if tag in tagged else default
 
-    return Transaction(
+    return TransactionMetadata(
         producer_id,
         epoch,
         timeout_ms,
-        State(state),
+        TransactionState(state),
         partitions,
         updated_ms,
         started_ms,

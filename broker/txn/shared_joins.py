@@ -14,7 +14,7 @@ from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
 from ..replication.replica import Replica
-from .joining import Join
+from .joining import AddPartitions
 
 PRODUCERS_MAX = 1_000
 """The number of producers that are remembered. Beyond it, the one whose last transaction is oldest is forgotten."""
@@ -35,10 +35,10 @@ class _Transaction:
         self.request: asyncio.Task[TransactionResponse] | None = None
 
 
-class SharedJoins:
+class AddPartitionsManager:
     """Adds partitions to transactions. ``join`` asks the coordinator."""
 
-    def __init__(self, join: Join) -> None:
+    def __init__(self, join: AddPartitions) -> None:
         self._join = join
         self._newest: dict[ProducerId, _Transaction] = {}  # the producer that began last comes last
 

@@ -11,7 +11,7 @@ from ..output import Output, counted, talk
 from ..problems import NotFound, UsageProblem
 
 if TYPE_CHECKING:
-    from .places import Place
+    from .places import BackupLocation
 
 Where = Annotated[
     str, typer.Argument(metavar="DIR", help="Directory with the backups, or s3://BUCKET/PREFIX of an object store.")
@@ -70,17 +70,17 @@ def backup_app() -> typer.Typer:
     return app
 
 
-def _place(where: str, endpoint: str, region: str, key_file: Path | None) -> "Place":
+def _place(where: str, endpoint: str, region: str, key_file: Path | None) -> "BackupLocation":
     scheme, is_url, _ = where.partition("://")
     if not is_url:
-        from .places import Directory
+        from .places import DirectoryLocation
 
-        return Directory(Path(where))
+        return DirectoryLocation(Path(where))
     if scheme != "s3":
         raise UsageProblem(f"{where} is neither a directory nor s3://BUCKET/PREFIX.")
-    from .object_store import Access, open_store
+    from .object_store import StoreAccess, open_store
 
-    return open_store(where, Access(endpoint, region, key_file))
+    return open_store(where, StoreAccess(endpoint, region, key_file))
 
 
 def _checked(pattern: str | None) -> str | None:
@@ -121,9 +121,9 @@ def _create(
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..sdk import with_client
-    from .create import Wanted, create
+    from .create import BackupSelection, create
 
-    wanted = Wanted(_checked(topic), not metadata, rate or None)
+    wanted = BackupSelection(_checked(topic), not metadata, rate or None)
     place = _place(where, endpoint, region, key_file)
     with_client(servers, lambda client: create(client, place, wanted), secret_file=secret_file)
 
@@ -150,9 +150,9 @@ def _restore(
 ) -> None:
     from ..cluster.start import parse_pairs
     from ..sdk import with_client
-    from .restore import Selection, restore
+    from .restore import RestoreSelection, restore
 
-    wanted = Selection(name, _checked(topic), prefix, _plain(parse_pairs(configs or [])))
+    wanted = RestoreSelection(name, _checked(topic), prefix, _plain(parse_pairs(configs or [])))
     place = _place(where, endpoint, region, key_file)
     with_client(servers, lambda client: restore(client, place, wanted), secret_file=secret_file)
 

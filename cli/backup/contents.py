@@ -34,7 +34,7 @@ class BackupDamaged(OttlaError):
     code = "OTTLA-BACKUP-DAMAGED"
 
 
-class Stored(msgspec.Struct, frozen=True):
+class StoredFile(msgspec.Struct, frozen=True):
     """A file in ``data/``."""
 
     sha256: _Sha256
@@ -46,7 +46,7 @@ class Stored(msgspec.Struct, frozen=True):
         return DATA + self.sha256
 
 
-class LogPart(Stored, frozen=True):
+class LogPart(StoredFile, frozen=True):
     """A file with batches of one log, as nodes store them. ``epoch`` is the leader epoch of the last batch."""
 
     start: _Offset
@@ -54,7 +54,7 @@ class LogPart(Stored, frozen=True):
     epoch: Annotated[LeaderEpoch, msgspec.Meta(ge=0)]
 
 
-class LogCopy(msgspec.Struct, frozen=True):
+class LogManifest(msgspec.Struct, frozen=True):
     """A partition's records from ``start`` up to ``end``, without it.
 
     The first part may begin earlier, with the batch that contains ``start``. ``uncommitted`` has the producers of
@@ -75,7 +75,7 @@ class TopicCopy(msgspec.Struct, frozen=True):
 
     name: str
     topic_id: TopicId
-    logs: tuple[LogCopy, ...]
+    logs: tuple[LogManifest, ...]
 
 
 class Backup(msgspec.Struct, frozen=True):
@@ -90,13 +90,13 @@ class Backup(msgspec.Struct, frozen=True):
     made_ms: _Number
     cluster_id: str
     release: str
-    metadata: Stored
+    metadata: StoredFile
     topics: tuple[TopicCopy, ...]
     pattern: str | None = None
     has_records: bool = True
     ending: tuple[ProducerId, ...] = ()
 
-    def files(self) -> dict[str, Stored]:
+    def files(self) -> dict[str, StoredFile]:
         """Return all files of the backup, by name."""
         parts = (part for topic in self.topics for log in topic.logs for part in log.parts)
         return {file.name: file for file in (self.metadata, *parts)}
@@ -127,7 +127,7 @@ def decode_backup(name: str, data: bytes) -> Backup:
     return backup
 
 
-def _why_incomplete(log: LogCopy) -> str | None:
+def _why_incomplete(log: LogManifest) -> str | None:
     """Return why the parts are not the whole log, or None."""
     if not log.parts:
         return None if log.start == log.end or log.has_gaps else "it has no records"

@@ -23,11 +23,11 @@ from ..output import counted, show_bytes, talk
 from ..problems import NotFound
 from ..progress import progress
 from ..sdk import SUPER_USER_HINT
-from .contents import BACKUPS, DATA, SUFFIX, Backup, LogCopy, Stored, TopicCopy, encode_backup
-from .log_copier import LogCopier, Pace, TopicGone
-from .moment import Interrupted, Logs, keeping
+from .contents import BACKUPS, DATA, SUFFIX, Backup, LogManifest, StoredFile, TopicCopy, encode_backup
+from .log_copier import LogCopier, ReadThrottle, TopicGone
+from .moment import DescribedLogs, Interrupted, keeping
 from .nodes import Nodes
-from .places import Place
+from .places import BackupLocation
 from .stored import marked_files, marker_of, newest_backups
 from .together import together
 
@@ -43,7 +43,7 @@ EARLIER = 10
 """Backups in which an earlier copy of a log is looked for."""
 
 
-class Wanted(NamedTuple):
+class BackupSelection(NamedTuple):
     """The part to copy: all topics, or those that match ``pattern``; at most ``rate`` bytes a second."""
 
     pattern: str | None = None
@@ -51,7 +51,7 @@ class Wanted(NamedTuple):
     rate: int | None = None
 
 
-async def create(client: "Client", place: Place, wanted: Wanted) -> None:
+async def create(client: "Client", place: BackupLocation, wanted: BackupSelection) -> None:
     """Make a backup, and print its name."""
     clock = client.cluster.clock
     started_s = clock.monotonic()
@@ -69,26 +69,26 @@ async def create(client: "Client", place: Place, wanted: Wanted) -> None:
     talk(f"Backed up {what} in {clock.monotonic() - started_s:.1f} s. {show_bytes(copied)} were new.")
 
 
-async def make_backup(client: "Client", place: Place, wanted: Wanted) -> tuple[str, Backup, int]:
+async def make_backup(client: "Client", place: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
     """Make a backup. Returns its name, its manifest, and the bytes that were new. Raises OttlaError."""
     nodes, clock = Nodes(client), client.cluster.clock
     await nodes.refresh()
     damaged = await marked_files(place)
     sizes = {file: size for file, size in (await place.sizes(DATA)).items() if file not in damaged}
     snapshot, image = await nodes.read_metadata()
-    metadata = Stored(hashlib.sha256(snapshot).hexdigest(), len(snapshot))
+    metadata = StoredFile(hashlib.sha256(snapshot).hexdigest(), len(snapshot))
     assert client.cluster.latest is not None
     cluster_id = client.cluster.latest.cluster_id
     made_ms, topics, ending, copied = clock.now_ms(), list[TopicCopy](), tuple[ProducerId, ...](), 0
     if wanted.has_records:
         chosen = image.topics if wanted.pattern is None else matching(wanted.pattern, image.topics)
-        earlier: dict[TopicIdPartition, LogCopy] = {}
+        earlier: dict[TopicIdPartition, LogManifest] = {}
         for backup in reversed(await newest_backups(place, EARLIER)):
             earlier |= {
                 TopicIdPartition(topic.topic_id, log.partition): log for topic in backup.topics for log in topic.logs
             }
         with progress("Copying", 0, in_bytes=True) as bar:
-            copier = LogCopier(nodes, place, sizes, clock, Pace(clock, wanted.rate), bar)
+            copier = LogCopier(nodes, place, sizes, clock, ReadThrottle(clock, wanted.rate), bar)
             names = matching(".*", chosen)
             if wanted.pattern is not None and not names:
                 raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
@@ -117,7 +117,7 @@ async def _copy_topics(
     copier: LogCopier,
     image: MetadataImage,
     names: Iterable[str],
-    earlier: dict[TopicIdPartition, LogCopy],
+    earlier: dict[TopicIdPartition, LogManifest],
 ) -> tuple[list[TopicCopy], tuple[ProducerId, ...]]:
     """Copy the records of these topics and the progress of all groups, as they are at one moment.
 
@@ -162,11 +162,11 @@ def _places(topics: Iterable[Topic]) -> list[TopicIdPartition]:
 
 
 async def _copy(
-    copier: LogCopier, topics: Collection[Topic], logs: Logs, earlier: dict[TopicIdPartition, LogCopy]
+    copier: LogCopier, topics: Collection[Topic], logs: DescribedLogs, earlier: dict[TopicIdPartition, LogManifest]
 ) -> list[TopicCopy]:
     gone: set[TopicId] = set()
 
-    async def copy(place: TopicIdPartition) -> LogCopy | None:
+    async def copy(place: TopicIdPartition) -> LogManifest | None:
         log = logs.get(place)
         if log is not None and place.topic_id not in gone:
             try:

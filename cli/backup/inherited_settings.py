@@ -20,14 +20,14 @@ from ottla.raft.metadata.queue_configs import RETENTION_GROUPS
 from ..incomplete import some_of
 from ..output import talk
 from .restored_logs import LogRestorer
-from .restored_topics import AT_ONCE, Restoring
+from .restored_topics import AT_ONCE, RestoreTarget
 from .together import together
 
 POLICY, BY_AGE, BY_SIZE = "cleanup.policy", "retention.ms", "retention.bytes"
 
 
 async def keep_inherited(
-    client: Client, image: MetadataImage, topics: Sequence[Restoring], applied: Mapping[str, str] | None
+    client: Client, image: MetadataImage, topics: Sequence[RestoreTarget], applied: Mapping[str, str] | None
 ) -> dict[str, dict[str, str]]:
     """Set the values that the topics would otherwise lose, and name them. Returns each topic's effective configs.
 
@@ -103,7 +103,7 @@ async def _defaults(client: Client, just_set: Mapping[str, str]) -> dict[str, se
 
 
 async def warn_of_retention(
-    restorer: LogRestorer, topics: Collection[Restoring], effective: Mapping[str, Mapping[str, str]], now_ms: int
+    restorer: LogRestorer, topics: Collection[RestoreTarget], effective: Mapping[str, Mapping[str, str]], now_ms: int
 ) -> None:
     """Name the topics with records beyond their limits. Raises BackupDamaged."""
     beyond: dict[str, list[str]] = defaultdict(list)

@@ -14,10 +14,10 @@ from ottla.protocol.backup.requests import DescribedLog, LogRead, ReadLogRequest
 
 from ..output import talk
 from ..progress import Bar
-from .contents import LogCopy
-from .log_parts import Cutter, parts_to_keep
+from .contents import LogManifest
+from .log_parts import LogSplitter, parts_to_keep
 from .nodes import PATIENCE_S, PAUSE_S, Nodes
-from .places import Place
+from .places import BackupLocation
 
 READ_BYTES = 1 << 20
 BEGINS_LATER = "OTTLA-OFFSET-OUT-OF-RANGE"
@@ -27,7 +27,7 @@ class TopicGone(Exception):
     """The topic was deleted."""
 
 
-class Pace:
+class ReadThrottle:
     """Limits the bytes that are read in a second. None: no limit."""
 
     def __init__(self, clock: Clock, rate: int | None) -> None:
@@ -47,7 +47,13 @@ class LogCopier:
     """``sizes`` has the files in ``data/`` that exist. ``copied`` counts the bytes of new ones."""
 
     def __init__(
-        self, nodes: Nodes, place: Place, sizes: Mapping[str, int | None], clock: Clock, pace: Pace, bar: Bar
+        self,
+        nodes: Nodes,
+        place: BackupLocation,
+        sizes: Mapping[str, int | None],
+        clock: Clock,
+        pace: ReadThrottle,
+        bar: Bar,
     ) -> None:
         self._nodes = nodes
         self._place = place
@@ -61,7 +67,7 @@ class LogCopier:
         """Show that these logs will be copied."""
         self._bar.expect(sum(log.size_bytes for log in logs))
 
-    async def copy(self, log: DescribedLog, before: LogCopy | None) -> LogCopy:
+    async def copy(self, log: DescribedLog, before: LogManifest | None) -> LogManifest:
         """Copy a log up to its ``end``, as far as an earlier backup does not have it.
 
         Retention may delete records meanwhile. The copy then begins later, with a warning.
@@ -71,7 +77,7 @@ class LogCopier:
         start = log.start
         while True:
             parts = parts_to_keep(before, log, self._sizes)
-            cutter = Cutter(parts[-1].end if parts else start)
+            cutter = LogSplitter(parts[-1].end if parts else start)
             self._bar.advance(sum(part.size for part in parts))
             try:
                 while batches := await self._read(log, cutter.end):
@@ -89,7 +95,7 @@ class LogCopier:
             if start > log.start:
                 lost = f"offsets {log.start} to {start - 1} of {self._name(log)}"
                 talk(f"Warning: the backup lacks {lost}. Retention or a trim deleted them during the copy.")
-            return LogCopy(log.partition, start, log.end, log.has_gaps, log.uncommitted, tuple(parts))
+            return LogManifest(log.partition, start, log.end, log.has_gaps, log.uncommitted, tuple(parts))
 
     async def _new_start(self, log: DescribedLog) -> Offset:
         place = TopicIdPartition(log.topic_id, log.partition)

@@ -9,12 +9,12 @@ from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.protocol.backup.requests import DescribedLog
 
-from .contents import LogCopy, LogPart
+from .contents import LogManifest, LogPart
 
 PART_BYTES = 32 << 20
 
 
-def parts_to_keep(before: LogCopy | None, log: DescribedLog, sizes: Mapping[str, int | None]) -> list[LogPart]:
+def parts_to_keep(before: LogManifest | None, log: DescribedLog, sizes: Mapping[str, int | None]) -> list[LogPart]:
     """Return the parts of an earlier backup that are as they would be copied now. ``sizes`` has the files that exist.
 
     Two logs are equal up to an offset that both have written in the same leader epoch. Small parts at the end are left
@@ -38,7 +38,7 @@ def parts_to_keep(before: LogCopy | None, log: DescribedLog, sizes: Mapping[str,
     return kept
 
 
-class Cutter:
+class LogSplitter:
     """Cuts a log into parts of up to PART_BYTES. The parts of equal logs are equal."""
 
     def __init__(self, start: Offset) -> None:

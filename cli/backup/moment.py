@@ -24,16 +24,16 @@ RENEW_S = 30.0
 PAUSE_S = 0.5
 TRANSACTIONS = "__transaction_state"
 
-Logs = dict[TopicIdPartition, DescribedLog]
+DescribedLogs = dict[TopicIdPartition, DescribedLog]
 
 
-class Moment(NamedTuple):
+class ConsistentCut(NamedTuple):
     """The extent of all logs at one moment.
 
     ``ending`` has the producers whose transactions are committed, although some logs do not have their markers yet.
     """
 
-    logs: Logs
+    logs: DescribedLogs
     ending: frozenset[ProducerId]
 
 
@@ -44,14 +44,14 @@ class Interrupted(OttlaError):
     retriable = True
 
 
-class Keeping:
+class RetentionHold:
     """Lets the nodes keep what the backup has still to copy."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._is_broken = False
 
-    async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> Moment:
+    async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> ConsistentCut:
         """Return a consistent moment. The extent of the logs in ``first`` is from just before it.
 
         Raises OttlaError.
@@ -73,7 +73,7 @@ class Keeping:
 
     async def _try_to_choose(
         self, commits_ms: int, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]
-    ) -> Moment | None:
+    ) -> ConsistentCut | None:
         await self._nodes.refresh()
         before = self._coordinators()
         held = await self._hold(commits_ms)
@@ -89,7 +89,7 @@ class Keeping:
         is_whole &= ending <= _ending(held)
         if not is_whole or self._coordinators() != before:
             return None
-        return Moment({place: _committed(log, ending) for place, log in logs.items()}, ending)
+        return ConsistentCut({place: _committed(log, ending) for place, log in logs.items()}, ending)
 
     def _coordinators(self) -> list[tuple[int | None, int]]:
         """Return the leaders of the partitions that store the state of transactions, with their epochs."""
@@ -124,9 +124,9 @@ def _committed(log: DescribedLog, ending: frozenset[ProducerId]) -> DescribedLog
 
 
 @asynccontextmanager
-async def keeping(nodes: Nodes) -> AsyncIterator[Keeping]:
+async def keeping(nodes: Nodes) -> AsyncIterator[RetentionHold]:
     """Let the nodes keep what they have, until the end of the block."""
-    keeping = Keeping(nodes)
+    keeping = RetentionHold(nodes)
     renewing = asyncio.create_task(keeping.renew(), name="keep-for-backup")
     try:
         yield keeping

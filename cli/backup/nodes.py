@@ -20,7 +20,8 @@ from ottla.protocol.backup.requests import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
-from ottla.protocol.records import ErrorResponse, TopicMetadata
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.records import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
 from .metadata import image_in

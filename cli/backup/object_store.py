@@ -31,7 +31,7 @@ KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 T = TypeVar("T")
 
 
-class Access(NamedTuple):
+class StoreAccess(NamedTuple):
     """How to reach an object store."""
 
     endpoint: str = ""
@@ -67,7 +67,7 @@ def _read(file: Path) -> dict[str, str]:
     return {name: section.get(name.lower(), "") for name in KEYS}
 
 
-def open_store(url: str, access: Access) -> "ObjectPlace":
+def open_store(url: str, access: StoreAccess) -> "BucketLocation":
     """Return the place for backups at ``s3://BUCKET/PREFIX``. Raises OttlaError."""
     keys = keys_from(access.key_file, os.environ)
     try:
@@ -77,10 +77,10 @@ def open_store(url: str, access: Access) -> "ObjectPlace":
     from ottla.connect.secrets import Secret
 
     given = " ".join(f"{name.lower()}={value}" for name, value in keys.items() if value)
-    return ObjectPlace(url, connected(url, Secret(given), access.endpoint, access.region, is_cloud_login=False))
+    return BucketLocation(url, connected(url, Secret(given), access.endpoint, access.region, is_cloud_login=False))
 
 
-class ObjectPlace:
+class BucketLocation:
     """A part of a bucket. See ``Place``."""
 
     def __init__(self, url: str, store: "ObjectStore") -> None:

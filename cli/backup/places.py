@@ -14,7 +14,7 @@ from ottla.log.environment.storage import Buffer
 from .contents import BackupDamaged
 
 
-class Place(Protocol):
+class BackupLocation(Protocol):
     """A place for files, whose names have a folder. They are written whole, and never changed."""
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
@@ -33,7 +33,7 @@ class Place(Protocol):
         """Return when all files that were written survive a power failure."""
 
 
-class Directory:
+class DirectoryLocation:
     """A directory on this machine. Only its owner can read the files, because metadata has what checks passwords."""
 
     def __init__(self, path: Path) -> None:
@@ -45,7 +45,7 @@ class Directory:
         return str(self._path)
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
-        """See Place.sizes."""
+        """See BackupLocation.sizes."""
         return await asyncio.to_thread(self._sizes, folder)
 
     def _sizes(self, folder: str) -> dict[str, int | None]:
@@ -63,7 +63,7 @@ class Directory:
         }
 
     async def read(self, name: str) -> bytes:
-        """See Place.read."""
+        """See BackupLocation.read."""
         return await asyncio.to_thread(self._read, self._path / name)
 
     def _read(self, path: Path) -> bytes:
@@ -80,7 +80,7 @@ class Directory:
             ) from error
 
     async def write(self, name: str, parts: Sequence[Buffer]) -> None:
-        """See Place.write."""
+        """See BackupLocation.write."""
         path = self._path / name
         try:
             await asyncio.to_thread(self._write, path, parts)
@@ -110,7 +110,7 @@ class Directory:
             temporary.unlink(missing_ok=True)
 
     async def remove(self, name: str) -> None:
-        """See Place.remove."""
+        """See BackupLocation.remove."""
         path = self._path / name
         try:
             await asyncio.to_thread(path.unlink, missing_ok=True)
@@ -118,7 +118,7 @@ class Directory:
             raise _refused(path, error) from error
 
     async def settle(self) -> None:
-        """See Place.settle."""
+        """See BackupLocation.settle."""
         written, self._written = self._written, set()
         for path in {each for folder in written for each in (folder, folder.parent)}:
             await asyncio.to_thread(_sync, path)

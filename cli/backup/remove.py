@@ -6,14 +6,14 @@ from functools import partial
 from ..output import counted, show_bytes, talk
 from ..problems import NotFound, UsageProblem
 from .contents import BACKUPS, DATA, SUFFIX
-from .places import Place
+from .places import BackupLocation
 from .stored import existing_names, marked_files, marker_of, newest_complete, newest_with_records, read_backup
 from .together import together
 
-AT_ONCE = 8
+REMOVALS_AT_ONCE = 8
 
 
-async def chosen(place: Place, names: Sequence[str], keep: int | None) -> list[str]:
+async def chosen(place: BackupLocation, names: Sequence[str], keep: int | None) -> list[str]:
     """Return the backups to remove: these, or all but the newest ``keep``.
 
     Unless ``keep`` is 0, the newest full backup and the newest with records stay. Raises NotFound and UsageProblem.
@@ -33,7 +33,7 @@ async def chosen(place: Place, names: Sequence[str], keep: int | None) -> list[s
     return old
 
 
-async def needed_files(place: Place, names: Sequence[str]) -> set[str]:
+async def needed_files(place: BackupLocation, names: Sequence[str]) -> set[str]:
     """Return the files of all backups but these. Raises BackupDamaged if one cannot be read."""
     needed: set[str] = set()
     for name in await existing_names(place):
@@ -42,14 +42,14 @@ async def needed_files(place: Place, names: Sequence[str]) -> set[str]:
     return needed
 
 
-async def remove(place: Place, names: Sequence[str]) -> None:
+async def remove(place: BackupLocation, names: Sequence[str]) -> None:
     """Remove these backups. Raises BackupDamaged if another one cannot be read, because it needs files, too."""
     needed = await needed_files(place, names)
     for name in names:  # first, so that no backup is ever without its files
         await place.remove(f"{BACKUPS}{name}{SUFFIX}")
     sizes = await place.sizes(DATA)
     unused = [file for file in sizes if file not in needed]
-    await together(AT_ONCE, (partial(place.remove, file) for file in unused))
+    await together(REMOVALS_AT_ONCE, (partial(place.remove, file) for file in unused))
     for file in await marked_files(place) - needed:
         await place.remove(marker_of(file))
     freed = show_bytes(sum(sizes[file] or 0 for file in unused))

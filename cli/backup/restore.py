@@ -21,7 +21,7 @@ from .contents import DATA, Backup, BackupDamaged
 from .inherited_settings import keep_inherited, warn_of_retention
 from .metadata import image_in
 from .nodes import Nodes
-from .places import Place
+from .places import BackupLocation
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_logs import LogRestorer
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
@@ -31,7 +31,7 @@ from .restored_settings import (
     restore_cluster_settings,
     restore_group_settings,
 )
-from .restored_topics import Restoring, begin_topics, count_machines, finish_topics, unfinished_topics
+from .restored_topics import RestoreTarget, begin_topics, count_machines, finish_topics, unfinished_topics
 from .stored import newest_complete, newest_with_records, read_backup, read_stored
 from .together import together
 
@@ -42,7 +42,7 @@ AT_ONCE = 4
 """Logs that are written at the same time."""
 
 
-class Selection(NamedTuple):
+class RestoreSelection(NamedTuple):
     """The part to restore: the newest backup or the one with this ``name``, and all topics or those like ``pattern``.
 
     Topics and groups get ``prefix`` before their names, and the topics ``configs`` besides their own.
@@ -59,7 +59,7 @@ class Selection(NamedTuple):
         return self.pattern is None and not self.prefix
 
 
-async def restore(client: "Client", place: Place, wanted: Selection) -> None:
+async def restore(client: "Client", place: BackupLocation, wanted: RestoreSelection) -> None:
     """Restore a backup. If an attempt before was interrupted, go on from there. Raises OttlaError."""
     name, backup = await read_backup(place, wanted.name)
     try:
@@ -69,7 +69,7 @@ async def restore(client: "Client", place: Place, wanted: Selection) -> None:
         raise
 
 
-async def _after_damage(client: "Client", place: Place, name: str) -> str:
+async def _after_damage(client: "Client", place: BackupLocation, name: str) -> str:
     """Return the hint that says how to continue with another backup."""
     hint = f"Find an intact backup with: ottla backup verify {place} --backup NAME. Restore it with --backup NAME."
     with suppress(OttlaError):  # the damage is the error to report
@@ -78,7 +78,9 @@ async def _after_damage(client: "Client", place: Place, name: str) -> str:
     return hint
 
 
-async def _restore(client: "Client", place: Place, wanted: Selection, name: str, backup: Backup) -> None:
+async def _restore(
+    client: "Client", place: BackupLocation, wanted: RestoreSelection, name: str, backup: Backup
+) -> None:
     started_s = client.cluster.clock.monotonic()
     image = image_in(await read_stored(place, backup.metadata), backup.cluster_id)
     await _warn_if_partial(place, name, backup, image, wanted)
@@ -130,7 +132,9 @@ async def _restore(client: "Client", place: Place, wanted: Selection, name: str,
         raise schema_error
 
 
-async def _warn_if_partial(place: Place, name: str, backup: Backup, image: MetadataImage, wanted: Selection) -> None:
+async def _warn_if_partial(
+    place: BackupLocation, name: str, backup: Backup, image: MetadataImage, wanted: RestoreSelection
+) -> None:
     """Warn if the backup was made without records, or without topics that are wanted."""
     copied = {topic.name for topic in backup.topics}
     missing = [topic for topic in matching(wanted.pattern or ".*", image.topics) if topic not in copied]
@@ -155,17 +159,17 @@ async def _security_mode(client: "Client") -> str:
         return "on"
 
 
-def _chosen(backup: Backup, image: MetadataImage, wanted: Selection) -> list[Restoring]:
+def _chosen(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> list[RestoreTarget]:
     """Return the topics to restore, without the registry. Raises NotFound if none matches."""
     copies = {topic.name: topic.logs for topic in backup.topics}
     names = [name for name in (copies if backup.has_records else image.topics) if name not in INTERNAL_TOPICS]
     chosen = sorted(names) if wanted.pattern is None else matching(wanted.pattern, names)
     if wanted.pattern is not None and not chosen:
         raise NotFound(f"the backup has no topic that matches {wanted.pattern}.")
-    return [Restoring(image.topics[name], wanted.prefix + name, copies.get(name, ())) for name in chosen]
+    return [RestoreTarget(image.topics[name], wanted.prefix + name, copies.get(name, ())) for name in chosen]
 
 
-async def _check_files(place: Place, backup: Backup, topics: Iterable[Restoring]) -> None:
+async def _check_files(place: BackupLocation, backup: Backup, topics: Iterable[RestoreTarget]) -> None:
     """Raise BackupDamaged if a file is missing or has another size. Its content is checked when it is read."""
     sizes = await place.sizes(DATA)
     internal_logs = (log for topic in backup.topics if topic.name in INTERNAL_TOPICS for log in topic.logs)
@@ -178,7 +182,7 @@ async def _check_files(place: Place, backup: Backup, topics: Iterable[Restoring]
 
 
 async def _restore_records(
-    nodes: Nodes, place: Place, topics: Iterable[Restoring], ids: Mapping[str, TopicId]
+    nodes: Nodes, place: BackupLocation, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
 ) -> LogRestorer:
     logs = [(TopicIdPartition(ids[each.name], log.partition), log) for each in topics for log in each.logs]
     size = sum(part.size for _, log in logs for part in log.parts)
@@ -192,12 +196,12 @@ async def _restore_records(
 async def _restore_groups(
     client: "Client",
     nodes: Nodes,
-    place: Place,
+    place: BackupLocation,
     backup: Backup,
     image: MetadataImage,
-    topics: Sequence[Restoring],
+    topics: Sequence[RestoreTarget],
     ids: Mapping[str, TopicId],
-    wanted: Selection,
+    wanted: RestoreSelection,
 ) -> None:
     prefix = wanted.prefix
     stored = await read_progress(place, backup)

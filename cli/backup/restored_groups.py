@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from ottla.broker.coordinator.record_wire import BadRecord
+from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
 from ottla.broker.group.hosted import decode_batches
-from ottla.broker.group.offsets import Offsets
+from ottla.broker.group.offsets import OffsetMetadataManager
 from ottla.broker.group.records import CommittedOffset, OffsetCommitKey
-from ottla.broker.queue.keeper import HostedStates
-from ottla.broker.queue.keeper_shard import KeeperShard
+from ottla.broker.queue.keeper import ShareCoordinatorContext
+from ottla.broker.queue.keeper_shard import ShareCoordinatorShard
 from ottla.broker.queue.records import StateRecord, encode_record
 from ottla.client.administration.group_requests import ask, check_answer
 from ottla.client.client import Client
@@ -16,21 +16,21 @@ from ottla.client.errors import OttlaError
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, TopicId
 from ottla.protocol.backup.restoring import QueueRestored, RestoreQueueRequest
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetCommitResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import CommitPartition, OffsetCommitRequest, OffsetCommitResponse
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
+from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
-from ottla.protocol.share_starts import EARLIEST
 
 from .contents import Backup, BackupDamaged
 from .nodes import Nodes
-from .places import Place
+from .places import BackupLocation
 from .stored import read_stored
 
 OFFSETS, QUEUES = "__consumer_offsets", "__share_group_state"
 
 
-class Progress(NamedTuple):
+class BackedUpGroups(NamedTuple):
     """The progress of all groups in a backup.
 
     ``offsets`` has committed offsets by group, topic and partition. ``queues`` has the value of a snapshot's record by
@@ -41,9 +41,9 @@ class Progress(NamedTuple):
     queues: dict[tuple[str, TopicId, int], bytes]
 
 
-async def read_progress(place: Place, backup: Backup) -> Progress:
+async def read_progress(place: BackupLocation, backup: Backup) -> BackedUpGroups:
     """Return the progress of all groups. Raises BackupDamaged."""
-    offsets, queues = Offsets(), dict[tuple[str, TopicId, int], bytes]()
+    offsets, queues = OffsetMetadataManager(), dict[tuple[str, TopicId, int], bytes]()
     try:
         for data in await _logs(place, backup, OFFSETS):
             for record, _ in decode_batches(data)[0]:
@@ -54,26 +54,26 @@ async def read_progress(place: Place, backup: Backup) -> Progress:
         for producer in backup.ending:
             offsets.end_transaction(Marker(producer, ProducerEpoch(0), commits=True, coordinator_epoch=0))
         for data in await _logs(place, backup, QUEUES):
-            shard = KeeperShard()
-            for stored, written_ms in HostedStates.decode(data)[0]:
+            shard = ShareCoordinatorShard()
+            for stored, written_ms in ShareCoordinatorContext.decode(data)[0]:
                 shard.replay(stored, written_ms)
             for key, state in shard.states.items():
                 value = encode_record(StateRecord(key, state.snapshot(backup.made_ms)))[1]
                 assert value is not None
                 queues[key] = value
-    except BadRecord as error:
+    except BadCoordinatorRecord as error:
         raise BackupDamaged(f"the progress of groups cannot be read: {error}.") from error
-    return Progress({group: dict(offsets.of(group)) for group in offsets.groups()}, queues)
+    return BackedUpGroups({group: dict(offsets.of(group)) for group in offsets.groups()}, queues)
 
 
-async def _logs(place: Place, backup: Backup, name: str) -> list[bytes]:
+async def _logs(place: BackupLocation, backup: Backup, name: str) -> list[bytes]:
     """Return the content of each log of an internal topic."""
     logs = [log for topic in backup.topics if topic.name == name for log in topic.logs]
     return [b"".join([await read_stored(place, part) for part in log.parts]) for log in logs]
 
 
 async def restore_offsets(
-    client: Client, progress: Progress, names: Mapping[tuple[str, TopicId], str], prefix: str
+    client: Client, progress: BackedUpGroups, names: Mapping[tuple[str, TopicId], str], prefix: str
 ) -> set[str]:
     """Commit the offsets for restored topics, whose new names are given by old name and id.
 
@@ -119,7 +119,7 @@ def _pieces(partitions: Sequence[CommitPartition]) -> Iterator[Sequence[CommitPa
 
 
 async def restore_queues(
-    client: Client, nodes: Nodes, progress: Progress, topics: Mapping[TopicId, tuple[str, TopicId]], prefix: str
+    client: Client, nodes: Nodes, progress: BackedUpGroups, topics: Mapping[TopicId, tuple[str, TopicId]], prefix: str
 ) -> set[str]:
     """Write the state of queues anew. ``topics`` has the new names and ids by the old ids.
 

@@ -15,9 +15,9 @@ from ottla.protocol.backup.restoring import LogRestored, RestoreLogRequest
 
 from ..output import talk
 from ..progress import Bar
-from .contents import BackupDamaged, LogCopy
+from .contents import BackupDamaged, LogManifest
 from .nodes import PAUSE_S, Nodes
-from .places import Place
+from .places import BackupLocation
 from .stored import read_stored
 
 CHUNK_BYTES = 256 << 10
@@ -29,13 +29,13 @@ REPORT_S = 10.0
 class LogRestorer:
     """Writes logs. What is there already, from an attempt before, is not written again."""
 
-    def __init__(self, nodes: Nodes, place: Place, bar: Bar) -> None:
+    def __init__(self, nodes: Nodes, place: BackupLocation, bar: Bar) -> None:
         self._nodes = nodes
         self._place = place
         self._bar = bar
         self._first_ms: dict[str, int | None] = {}  # by the name of a log's first part
 
-    async def restore(self, place: TopicIdPartition, log: LogCopy) -> None:
+    async def restore(self, place: TopicIdPartition, log: LogManifest) -> None:
         """Write one log. If its leader changes, the next one may lack some batches, and gets them again.
 
         Raises BackupDamaged and OttlaError.
@@ -62,7 +62,7 @@ class LogRestorer:
             raise OttlaError("a topic was deleted while it was restored.")
         return found
 
-    async def _write(self, place: TopicIdPartition, log: LogCopy, end: Offset) -> None:
+    async def _write(self, place: TopicIdPartition, log: LogManifest, end: Offset) -> None:
         """Append everything from ``end`` on, which is where the log ends now."""
         for part in log.parts:
             if part.end > end:
@@ -73,7 +73,7 @@ class LogRestorer:
                     end = await self._append(place, end, log.start, chunk)
             self._bar.advance(part.size)
 
-    async def first_timestamp(self, log: LogCopy) -> int | None:
+    async def first_timestamp(self, log: LogManifest) -> int | None:
         """Return the time of a log's first batch in ms, or None if it has none. Raises BackupDamaged."""
         if not log.parts:
             return None
@@ -88,7 +88,7 @@ class LogRestorer:
             raise ConnectionLost("the partition has no leader.")
         return (await self._nodes.ask(leader, RestoreLogRequest(*place, end, start, batches), LogRestored))[0].log_end
 
-    async def until_whole(self, logs: Collection[tuple[TopicIdPartition, LogCopy]]) -> None:
+    async def until_whole(self, logs: Collection[tuple[TopicIdPartition, LogManifest]]) -> None:
         """Return when all replicas of these logs have everything."""
         clock = self._nodes.clock
         report_s = clock.monotonic() + REPORT_S
@@ -112,7 +112,7 @@ class LogRestorer:
             await asyncio.sleep(PAUSE_S if left else 0)
 
 
-def chunks(data: bytes, log: LogCopy, end: Offset) -> Iterator[bytes]:
+def chunks(data: bytes, log: LogManifest, end: Offset) -> Iterator[bytes]:
     """Yield the batches from ``end`` on as the new cluster stores them, some at a time. Raises BackupDamaged."""
     waiting: list[Buffer] = []
     size = 0
@@ -132,7 +132,7 @@ def chunks(data: bytes, log: LogCopy, end: Offset) -> Iterator[bytes]:
         yield b"".join(waiting)
 
 
-def _first_timestamp(data: bytes, log: LogCopy) -> int | None:
+def _first_timestamp(data: bytes, log: LogManifest) -> int | None:
     try:
         times = (batch.max_timestamp for batch in batches_in(data) if batch.next_offset > log.start)
         return next((time_ms for time_ms in times if time_ms >= 0), None)
@@ -140,7 +140,7 @@ def _first_timestamp(data: bytes, log: LogCopy) -> int | None:
         raise BackupDamaged(f"a log of the backup is damaged: {error}.") from error
 
 
-def _is_committed(batch: RecordBatch, log: LogCopy) -> bool:
+def _is_committed(batch: RecordBatch, log: LogManifest) -> bool:
     return not batch.is_transactional or not any(
         producer == batch.producer_id and first <= batch.base_offset <= last
         for producer, first, last in log.uncommitted

@@ -5,10 +5,11 @@ Records name their schema by id, so they are decoded correctly only if each id h
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
-from ottla.broker.coordinator.record_wire import BadRecord
-from ottla.broker.schemas.records import Version, decode_record
+from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
+from ottla.broker.schemas.records import SchemaVersion, decode_record
 from ottla.client.errors import OttlaError
-from ottla.log.batch.records import Record, batches_in
+from ottla.log.batch.batch_format import Record
+from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicId, TopicIdPartition
@@ -22,21 +23,21 @@ from ottla.raft.metadata.schema_configs import BY_BOTH, BY_RECORD
 
 from ..incomplete import incomplete, some_of
 from ..output import talk
-from .contents import Backup, LogCopy
+from .contents import Backup, LogManifest
 from .log_copier import READ_BYTES
 from .nodes import Nodes
-from .places import Place
-from .restored_topics import RESTORING, Restoring
+from .places import BackupLocation
+from .restored_topics import RESTORING, RestoreTarget
 from .stored import read_stored
 
-Versions = Mapping[tuple[str, int], Version]
+VersionsBySubject = Mapping[tuple[str, int], SchemaVersion]
 """The content of a registry, by subject and version."""
 
 
-def registry_in(backup: Backup, image: MetadataImage) -> Restoring | None:
+def registry_in(backup: Backup, image: MetadataImage) -> RestoreTarget | None:
     """Return the registry's topic, or None if the backup has no copy of it. It never gets a prefix."""
     copy = next((topic for topic in backup.topics if topic.name == SCHEMA_TOPIC), None)
-    return None if copy is None else Restoring(image.topics[SCHEMA_TOPIC], SCHEMA_TOPIC, copy.logs)
+    return None if copy is None else RestoreTarget(image.topics[SCHEMA_TOPIC], SCHEMA_TOPIC, copy.logs)
 
 
 def has_registry(nodes: Nodes) -> bool:
@@ -45,7 +46,7 @@ def has_registry(nodes: Nodes) -> bool:
     return any(not topic.configs.get(RESTORE_BACKUP, "").startswith(RESTORING) for topic in found)
 
 
-async def check_without_registry(place: Place, topics: Sequence[Restoring]) -> OttlaError | None:
+async def check_without_registry(place: BackupLocation, topics: Sequence[RestoreTarget]) -> OttlaError | None:
     """Return the error for topics that need the registry which their backup lacks, or None. Raises BackupDamaged."""
     names = [each.name for each in topics if await _ids_in(place, each.logs)]
     if not names:
@@ -57,7 +58,7 @@ async def check_without_registry(place: Place, topics: Sequence[Restoring]) -> O
 
 
 async def compare_registries(
-    nodes: Nodes, place: Place, registry: Restoring, topics: Sequence[Restoring] | None
+    nodes: Nodes, place: BackupLocation, registry: RestoreTarget, topics: Sequence[RestoreTarget] | None
 ) -> OttlaError | None:
     """Return the error for schemas that the cluster lacks or has under other ids, or None. Raises OttlaError.
 
@@ -84,7 +85,11 @@ async def compare_registries(
 
 
 async def check_subjects(
-    nodes: Nodes, place: Place, registry: Restoring, topics: Sequence[Restoring], configs: Mapping[str, str]
+    nodes: Nodes,
+    place: BackupLocation,
+    registry: RestoreTarget,
+    topics: Sequence[RestoreTarget],
+    configs: Mapping[str, str],
 ) -> OttlaError | None:
     """Name the subjects that ``topics`` lack after the restore, which gives them ``configs``. Raises OttlaError.
 
@@ -104,7 +109,7 @@ async def check_subjects(
 
 
 def _missing_subjects(
-    stored: Versions, present: Versions, topics: Sequence[Restoring], configs: Mapping[str, str]
+    stored: VersionsBySubject, present: VersionsBySubject, topics: Sequence[RestoreTarget], configs: Mapping[str, str]
 ) -> tuple[list[str], list[str]]:
     """Return the subjects that lack a schema under the topics' new names, and the topics that validate with them."""
     registered = {(each.subject, each.id) for each in present.values() if not each.deleted}
@@ -124,7 +129,9 @@ def _missing_subjects(
     return sorted(missing), sorted(refusing)
 
 
-def _meaning(version: Version, versions: Versions, path: tuple[Version, ...] = ()) -> tuple[object, ...]:
+def _meaning(
+    version: SchemaVersion, versions: VersionsBySubject, path: tuple[SchemaVersion, ...] = ()
+) -> tuple[object, ...]:
     """Return what decides how a record is decoded: the schema, and those that it refers to."""
     referred = []
     for each in version.references:
@@ -134,27 +141,27 @@ def _meaning(version: Version, versions: Versions, path: tuple[Version, ...] = (
     return version.schema_type, version.schema, tuple(referred)
 
 
-def _versions(records: Iterable[Record]) -> Versions:
-    versions: dict[tuple[str, int], Version] = {}
+def _versions(records: Iterable[Record]) -> VersionsBySubject:
+    versions: dict[tuple[str, int], SchemaVersion] = {}
     for each in records:
         try:
             record = decode_record(each.key or b"", each.value)
-        except BadRecord as error:
+        except BadCoordinatorRecord as error:
             raise OttlaError(f"the record at offset {each.offset} of {SCHEMA_TOPIC} is invalid: {error}.") from error
-        if record is not None and isinstance(record.value, Version):
+        if record is not None and isinstance(record.value, SchemaVersion):
             versions[record.subject, record.version] = record.value
         elif record is not None and record.kind == "SCHEMA":
             versions.pop((record.subject, record.version), None)
     return versions
 
 
-async def _ids_in(place: Place, logs: Iterable[LogCopy]) -> set[int]:
+async def _ids_in(place: BackupLocation, logs: Iterable[LogManifest]) -> set[int]:
     """Return the schema ids in the keys and values of these logs."""
     ids = {id_in(data) async for each in _stored_records(place, logs) for data in (each.key, each.value) if data}
     return {each for each in ids if each is not None}
 
 
-async def _stored_records(place: Place, logs: Iterable[LogCopy]) -> AsyncIterator[Record]:
+async def _stored_records(place: BackupLocation, logs: Iterable[LogManifest]) -> AsyncIterator[Record]:
     for log in logs:
         for part in log.parts:
             for record in _records(await read_stored(place, part)):

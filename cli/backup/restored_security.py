@@ -9,14 +9,14 @@ from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
 from ottla.client.client import Client
 from ottla.client.errors import error_for
 from ottla.log.environment.chance import new_id
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.records import ConfigsAltered
 from ottla.protocol.security import acls
 from ottla.protocol.security.logins import AddTokenRequest
 from ottla.protocol.security.quotas import AlterQuotasRequest, QuotaChange, QuotasAltered
 from ottla.protocol.security.users import AT_ONCE, AlterUsersRequest, ScramCredential, UserChange, UsersAltered
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.quotas import ANY as DEFAULT, Entity, Quotas
+from ottla.raft.metadata.security.quotas import ANY as DEFAULT, QuotaEntity, Quotas
 from ottla.raft.metadata.security.state import AclEntry, Security, User
 
 from ..incomplete import some_of
@@ -130,7 +130,7 @@ def _shown(entry: AclEntry) -> str:
     return f"{entry.permission} {entry.principal} {entry.operation} {resource}{host}"
 
 
-def _quotas_to_add(stored: Quotas, present: Quotas, users: Collection[str]) -> list[Entity]:
+def _quotas_to_add(stored: Quotas, present: Quotas, users: Collection[str]) -> list[QuotaEntity]:
     """Return the entities whose quotas are added, and name the others, except those of the existing ``users``."""
     added, kept = [], []
     for entity, limits in sorted(stored.items()):

@@ -9,8 +9,9 @@ from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
 from ottla.client.administration.queues import PAUSED
 from ottla.client.client import Client
 from ottla.log.environment.chance import new_id
+from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
 from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.records import AlterConfigsRequest, ConfigOp, ConfigsAltered, Request, Response
+from ottla.protocol.records import Request, Response
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.config_values import canonical
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX

@@ -16,7 +16,7 @@ from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import Topic
 from ottla.raft.metadata.queue_configs import RETENTION_GROUPS, groups_of
 
-from .contents import LogCopy
+from .contents import LogManifest
 from .together import together
 
 RESTORING, RESTORED = "restoring:", "restored:"
@@ -25,16 +25,16 @@ OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.t
 AT_ONCE = 8
 
 
-class Restoring(NamedTuple):
+class RestoreTarget(NamedTuple):
     """A topic of a backup, and the name that it gets."""
 
     topic: Topic
     name: str
-    logs: tuple[LogCopy, ...]
+    logs: tuple[LogManifest, ...]
 
 
 async def begin_topics(
-    client: Client, backup: str, topics: Iterable[Restoring], configs: Mapping[str, str], prefix: str = ""
+    client: Client, backup: str, topics: Iterable[RestoreTarget], configs: Mapping[str, str], prefix: str = ""
 ) -> dict[str, TopicId] | None:
     """Make all topics, and return their new ids by name. None: an earlier attempt has restored all records.
 
@@ -64,7 +64,7 @@ async def begin_topics(
     await configure_found()
     machines = count_machines(client)
 
-    async def make(each: Restoring) -> None:
+    async def make(each: RestoreTarget) -> None:
         kept = {name: value for name, value in each.topic.configs.items() if name not in OF_OLD_NODES}
         if prefix and RETENTION_GROUPS in kept:
             kept[RETENTION_GROUPS] = ",".join(prefix + group for group in groups_of(kept[RETENTION_GROUPS]))

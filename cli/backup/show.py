@@ -12,16 +12,16 @@ from ..incomplete import incomplete, some_of
 from ..output import Output, counted, show_bytes, show_rows, talk
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..progress import progress
-from .contents import BACKUPS, DATA, Backup, BackupDamaged, Stored, name_in
-from .places import Place
+from .contents import BACKUPS, DATA, Backup, BackupDamaged, StoredFile, name_in
+from .places import BackupLocation
 from .stored import existing_names, marked_files, marker_of, names_of, read_backup, read_stored
 from .together import together
 
 COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
-AT_ONCE = 4
+CHECKS_AT_ONCE = 4
 
 
-async def list_backups(place: Place, output: Output) -> None:
+async def list_backups(place: BackupLocation, output: Output) -> None:
     """Print a row for each backup, the oldest first. If one is damaged, OttlaError is raised last."""
     rows = []
     for name in await names_of(place):
@@ -54,10 +54,10 @@ def _row(name: str, backup: Backup) -> dict[str, Any]:
     }
 
 
-async def verify(place: Place, name: str | None) -> int:
+async def verify(place: BackupLocation, name: str | None) -> int:
     """Read all files of one backup, or of all. Prints each problem, and returns the exit code."""
     names = await existing_names(place) if name is None else [name]
-    files: dict[str, Stored] = {}
+    files: dict[str, StoredFile] = {}
     problems: list[str] = []
     for each in names:
         try:
@@ -77,7 +77,7 @@ async def verify(place: Place, name: str | None) -> int:
     return EXIT_FAILED if problems else EXIT_DONE
 
 
-async def _mark(place: Place, damaged: Collection[str], intact: set[str]) -> None:
+async def _mark(place: BackupLocation, damaged: Collection[str], intact: set[str]) -> None:
     """Mark the damaged files, so that the next backup does not reuse them, and say what to do."""
     try:
         for file in await marked_files(place) & intact:
@@ -96,7 +96,7 @@ async def _mark(place: Place, damaged: Collection[str], intact: set[str]) -> Non
         )
 
 
-async def _strange(place: Place) -> list[str]:
+async def _strange(place: BackupLocation) -> list[str]:
     """Return a sentence for each file that does not belong to a backup."""
     manifests, data = await place.sizes(BACKUPS), await place.sizes(DATA)
     strange = [file for file, size in manifests.items() if size is None or name_in(file) is None]
@@ -108,11 +108,11 @@ def _is_sha256(name: str) -> bool:
     return len(name) == 64 and not set(name) - set("0123456789abcdef")
 
 
-async def _damaged(place: Place, files: dict[str, Stored]) -> dict[str, str]:
+async def _damaged(place: BackupLocation, files: dict[str, StoredFile]) -> dict[str, str]:
     """Return the problem of each damaged or missing file, by name."""
     with progress("Reading", sum(file.size for file in files.values()), in_bytes=True) as bar:
 
-        async def problem_of(file: Stored) -> str | None:
+        async def problem_of(file: StoredFile) -> str | None:
             try:
                 await read_stored(place, file)
             except BackupDamaged as error:
@@ -121,5 +121,5 @@ async def _damaged(place: Place, files: dict[str, Stored]) -> dict[str, str]:
                 bar.advance(file.size)
             return None
 
-        found = await together(AT_ONCE, (partial(problem_of, file) for file in files.values()))
+        found = await together(CHECKS_AT_ONCE, (partial(problem_of, file) for file in files.values()))
     return {file: problem for file, problem in zip(files, found, strict=True) if problem is not None}

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from ottla.client.errors import OttlaError
-from ottla.log.environment.chance import Chance, SystemChance
+from ottla.log.environment.chance import RandomSource, SystemRandomSource
 
 from .dev_state import DevState
 from .port_owner import port_owner
@@ -13,12 +13,12 @@ PORTS = range(12_000, 32_000)
 """Ports for nodes. Outgoing connections use higher ones, so that a killed node finds its port free again."""
 
 
-def free_ports(count: int, chance: Chance | None = None) -> list[int]:
+def free_ports(count: int, chance: RandomSource | None = None) -> list[int]:
     """Return ports of the loopback interface that no process listens on now."""
-    return asyncio.run(_find_free_ports(count, chance or SystemChance()))
+    return asyncio.run(_find_free_ports(count, chance or SystemRandomSource()))
 
 
-async def _find_free_ports(count: int, chance: Chance) -> list[int]:
+async def _find_free_ports(count: int, chance: RandomSource) -> list[int]:
     found: list[int] = []
     while len(found) < count:
         port = PORTS[chance.randbelow(len(PORTS))]

@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 from shlex import quote
 
-from ottla.log.environment.chance import SystemChance, new_id
+from ottla.log.environment.chance import SystemRandomSource, new_id
 
 from .dev_state import DevState
 
@@ -17,7 +17,7 @@ ADMIN = "admin"
 def write_secret(directory: Path) -> None:
     """Make the cluster's secret, unless there is one."""
     if not (directory / SECRET).exists():
-        _write(directory / SECRET, SystemChance().token_bytes(32).hex())
+        _write(directory / SECRET, SystemRandomSource().token_bytes(32).hex())
 
 
 def _write(path: Path, text: str) -> None:
@@ -29,7 +29,7 @@ def _write(path: Path, text: str) -> None:
 def secure_cluster(directory: Path, state: DevState) -> None:
     """Make the super user and set mode on, unless that was done before. Then log in for the rest of this process."""
     if not (directory / PASSWORD).exists():
-        password = new_id(SystemChance())
+        password = new_id(SystemRandomSource())
         _set_up(directory, state, password)
         _write(directory / PASSWORD, password)
         shutil.copyfile(directory / "n1" / "tls" / CA, directory / CA)

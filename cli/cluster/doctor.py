@@ -9,6 +9,7 @@ from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, counted, show_document, visible
@@ -18,13 +19,13 @@ from .certificate_findings import certificate_problems
 from .kafka_probe import kafka_addresses, probe_kafka
 from .queue_findings import queue_problems
 from .status import describe_stranger, is_behind, lost_voters, replaced_nodes, spare_voters, voters_of
-from .upgrade import RETIRE_LEVEL, answers_of, is_usable, mixed_for_s
+from .upgrade import answers_of, is_usable, mixed_for_s
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
     from ottla.protocol.hanging_transactions import HangingTransaction
-    from ottla.protocol.records import BrokerEndpoint, PartitionMetadata, TopicMetadata
+    from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
     from ottla.protocol.transactions import ListedTransaction
 
 ERROR, WARNING, ADVICE = "error", "warning", "advice"
@@ -36,7 +37,7 @@ OVERDUE_S = 10
 """After its timeout, a transaction has this long to end."""
 
 
-class Finding(NamedTuple):
+class DoctorFinding(NamedTuple):
     """A problem of the cluster: ``what`` is wrong, and ``then`` the remedy.
 
     An ``error`` affects clients now, a ``warning`` will after one more failure. ``advice`` suggests an improvement: a
@@ -63,7 +64,7 @@ def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
     return EXIT_FAILED if any(finding.severity in failing for finding in findings) else EXIT_DONE
 
 
-async def _look(client: "Client") -> list[Finding]:
+async def _look(client: "Client") -> list[DoctorFinding]:
     import asyncio
 
     cluster, topics = await describe_cluster(client), await client.admin.list_topics()
@@ -77,23 +78,25 @@ async def _look(client: "Client") -> list[Finding]:
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
     told = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
     overdue = [*_overdue(transactions.transactions, client.cluster.clock.now_ms())]
-    queues = [Finding(WARNING if soon else ADVICE, what, then) for soon, what, then in await queue_problems(client)]
+    queues = [
+        DoctorFinding(WARNING if soon else ADVICE, what, then) for soon, what, then in await queue_problems(client)
+    ]
     found = certificate_problems(cluster, client.cluster.clock.now_ms())
-    certificates = [Finding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
+    certificates = [DoctorFinding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
     findings = [*examine(cluster, topics, told), *certificates, *overdue, *_hanging(hanging.transactions), *queues]
     answering = dict(answers_of(cluster))  # the others have a finding already
     for number, problem in sorted({**hanging.unanswered, **transactions.unanswered}.items()):
         if number in answering:
             findings.append(
-                Finding(WARNING, f"The transactions of n{number} were not examined: {problem}", "Try again.")
+                DoctorFinding(WARNING, f"The transactions of n{number} were not examined: {problem}", "Try again.")
             )
     if mode == "open" and await client.admin.list_acls():  # as after a restore
         what = "The cluster is open: it has permissions, but does not check them. Every client may do everything."
-        findings.append(Finding(ADVICE, what, "To check them: ottla secure trial, then ottla secure on"))
+        findings.append(DoctorFinding(ADVICE, what, "To check them: ottla secure trial, then ottla secure on"))
     return [*findings, *await _hidden(client)]
 
 
-async def _hidden(client: "Client") -> list[Finding]:
+async def _hidden(client: "Client") -> list[DoctorFinding]:
     """Report what was not examined because the user may not see it."""
     refusals = (
         (ERROR, "topics", await missing_permission(client, "describe", "topic")),
@@ -101,7 +104,7 @@ async def _hidden(client: "Client") -> list[Finding]:
         (WARNING, "hanging transactions", await missing_permission(client, "read", "topic")),
     )
     return [
-        Finding(severity, f"Not all {what} were examined: {str(error.args[0]).rstrip('.')}.", error.hint)
+        DoctorFinding(severity, f"Not all {what} were examined: {str(error.args[0]).rstrip('.')}.", error.hint)
         for severity, what, error in refusals
         if error is not None
     ]
@@ -109,7 +112,7 @@ async def _hidden(client: "Client") -> list[Finding]:
 
 def examine(
     cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]", kafka: Mapping[int, str | None]
-) -> list[Finding]:
+) -> list[DoctorFinding]:
     """Return all findings. ``kafka`` has the result of each tried Kafka port by node: the problem, or None."""
     gone = [node for node in cluster.nodes if _has_left(node, cluster, topics)]
     cluster = replace(cluster, nodes=tuple(node for node in cluster.nodes if node not in gone))
@@ -123,21 +126,21 @@ def examine(
     ]
 
 
-def _overdue(transactions: "Iterable[ListedTransaction]", now_ms: int) -> Iterator[Finding]:
+def _overdue(transactions: "Iterable[ListedTransaction]", now_ms: int) -> Iterator[DoctorFinding]:
     for each in transactions:
         late_s = 0 if each.started_ms is None else (now_ms - each.started_ms - each.timeout_ms) / 1000
         if each.state in OPEN_STATES and late_s > OVERDUE_S:
             name = visible(quote(each.transactional_id))
             what = f"The transaction of {name} should have ended {late_s:.0f} s ago. Readers wait for it."
-            yield Finding(ERROR, what, f"Start the nodes that lead its partitions: ottla txn show {name}")
+            yield DoctorFinding(ERROR, what, f"Start the nodes that lead its partitions: ottla txn show {name}")
 
 
-def _hanging(transactions: "Iterable[HangingTransaction]") -> Iterator[Finding]:
+def _hanging(transactions: "Iterable[HangingTransaction]") -> Iterator[DoctorFinding]:
     for each in transactions:
         place = f"{each.topic}:{each.partition}"
         what = f"No coordinator knows a transaction in {place}. Readers stop at its offset {each.first_offset}."
         then = f"Its node will abort it. To do it now: ottla txn abort {place} --producer {each.producer_id}"
-        yield Finding(ERROR, what, then)
+        yield DoctorFinding(ERROR, what, then)
 
 
 def _has_left(node: "NodeDescription", cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> bool:
@@ -145,23 +148,23 @@ def _has_left(node: "NodeDescription", cluster: "ClusterDescription", topics: "t
     number = node.endpoint.broker_id
     if node.details is not None or not node.endpoint.drained:
         return False
-    if number in voters_of(cluster) and not is_usable(cluster, RETIRE_LEVEL):
+    if number in voters_of(cluster) and not is_usable(cluster, RETIRE_NODE_LEVEL):
         return False
     return not any(number in partition.replicas for topic in topics for partition in topic.partitions)
 
 
-def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -> Iterator[Finding]:
+def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     """Advise to remove decommissioned nodes, if the cluster can already forget nodes."""
-    for node in gone if is_usable(cluster, RETIRE_LEVEL) else ():
+    for node in gone if is_usable(cluster, RETIRE_NODE_LEVEL) else ():
         number = node.endpoint.broker_id
         what = f"n{number} is stopped and has no replicas, but still belongs to the cluster."
-        yield Finding(ADVICE, what, f"To remove it: ottla node decommission {number}")
+        yield DoctorFinding(ADVICE, what, f"To remove it: ottla node decommission {number}")
 
 
 # --- nodes and quorum ------------------------------------------------------------------------------------------------
 
 
-def _nodes(cluster: "ClusterDescription") -> Iterator[Finding]:
+def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     replaced = replaced_nodes(cluster)
     there = [f"{each.endpoint.host}:{each.endpoint.port}" for each in cluster.nodes if each.details is not None]
     for node in cluster.nodes:
@@ -170,29 +173,33 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[Finding]:
                 "The node there has lost its disk, and began a cluster of its own. Stop it, empty its data directory, "
                 f"and start it with --join {','.join(there)}"
             )
-            yield Finding(ERROR, describe_stranger(node), then)
+            yield DoctorFinding(ERROR, describe_stranger(node), then)
         elif new := replaced.get(node.endpoint.broker_id):
             old = node.endpoint.broker_id
             then = f"Move the replicas of n{old} to other nodes, and remove it: ottla node decommission {old}"
-            yield Finding(WARNING, f"n{old} is gone: n{new} runs at its address, with another data directory.", then)
+            yield DoctorFinding(
+                WARNING, f"n{old} is gone: n{new} runs at its address, with another data directory.", then
+            )
         else:
             yield from _node(node)
     yield from _releases(cluster)
 
 
-def _releases(cluster: "ClusterDescription") -> Iterator[Finding]:
+def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     answers = answers_of(cluster)
     versions = sorted({told.version for _, told in answers})
     newest = max((told.levels for _, told in answers), default=None)
     older = [f"n{number}" for number, told in answers if told.levels != newest]
     if len(versions) > 1:
-        yield Finding(WARNING, f"Nodes run different releases: {', '.join(versions)}.", "Update all to the newest one.")
+        yield DoctorFinding(
+            WARNING, f"Nodes run different releases: {', '.join(versions)}.", "Update all to the newest one."
+        )
     elif mixed_for_s(cluster) is not None:
         what = f"{_few(older)} {'runs' if len(older) == 1 else 'run'} an older release than the other nodes."
-        yield Finding(WARNING, what, "Update all to the newest one. To see what is missing: ottla upgrade status")
+        yield DoctorFinding(WARNING, what, "Update all to the newest one. To see what is missing: ottla upgrade status")
 
 
-def _node(node: "NodeDescription") -> Iterator[Finding]:
+def _node(node: "NodeDescription") -> Iterator[DoctorFinding]:
     name, endpoint, details = f"n{node.endpoint.broker_id}", node.endpoint, node.details
     address = f"{endpoint.host}:{endpoint.port}"
     if details is None:
@@ -200,12 +207,12 @@ def _node(node: "NodeDescription") -> Iterator[Finding]:
         then = "Start it, or read its log."
         if endpoint.drained:
             then = f"Start it. If it is not to come back, move its replicas away: ottla node decommission {name[1:]}"
-        yield Finding(ERROR, f"{name} at {address} does not answer{why}.", then)
+        yield DoctorFinding(ERROR, f"{name} at {address} does not answer{why}.", then)
     elif endpoint.fenced:
         then = "It leads nothing until its heartbeats reach the controller. Read its log, and check the network."
-        yield Finding(ERROR, f"{name} answers, but is fenced.", then)
+        yield DoctorFinding(ERROR, f"{name} answers, but is fenced.", then)
     if endpoint.drained and details is not None:
-        yield Finding(
+        yield DoctorFinding(
             ADVICE,
             f"{name} is drained: it leads no partition that another node can lead.",
             f"To end this: ottla node undrain {name[1:]}",
@@ -214,42 +221,42 @@ def _node(node: "NodeDescription") -> Iterator[Finding]:
         yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
         if details.files_problem:
             then = "Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) and restart it, or delete topics."
-            yield Finding(ERROR, f"{name}: {details.files_problem}.", then)
+            yield DoctorFinding(ERROR, f"{name}: {details.files_problem}.", then)
         if count := details.offline_replicas:
             what = f"{name} has {count:,} offline replica{'s' * (count > 1)}: {details.offline_reason.rstrip('.')}."
-            yield Finding(ERROR, what, "Its log names each of them with partition.offline.")
+            yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")
 
 
-def _disk(name: str, room_bytes: int) -> Iterator[Finding]:
+def _disk(name: str, room_bytes: int) -> Iterator[DoctorFinding]:
     then = "Shorten retention.ms or retention.bytes, delete topics, or add disk."
     if room_bytes < ROOM_BYTES_FULL:
-        yield Finding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)
+        yield DoctorFinding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)
     elif room_bytes < ROOM_BYTES_LOW:
-        yield Finding(WARNING, f"{name} has {room_bytes >> 20} MiB of disk left above its reserve.", then)
+        yield DoctorFinding(WARNING, f"{name} has {room_bytes >> 20} MiB of disk left above its reserve.", then)
 
 
-def _quorum(cluster: "ClusterDescription") -> Iterator[Finding]:
+def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     if cluster.quorum_leader is None:
         then = (
             "Start the voters: a majority must run and reach each other. Until then no topic can be created or moved. "
             "If a majority is lost for good: ottla quorum recover"
         )
-        yield Finding(ERROR, "The metadata quorum has no leader.", then)
+        yield DoctorFinding(ERROR, "The metadata quorum has no leader.", then)
     for problem in lost_voters(cluster):
-        yield Finding(WARNING, problem, 'See "A lost disk" in docs/operations.md.')
+        yield DoctorFinding(WARNING, problem, 'See "A lost disk" in docs/operations.md.')
     voters = voters_of(cluster)
     if len(voters) > 1 and len(voters) % 2 == 0:
         what = f"The quorum has {len(voters)} voters, which survive no more failures than {len(voters) - 1}."
-        yield Finding(ADVICE, what, "Start one more node: it becomes a voter by itself.")
+        yield DoctorFinding(ADVICE, what, "Start one more node: it becomes a voter by itself.")
     if len(voters) > 2 and spare_voters(cluster) <= 0:
         then = "Start those that take no part, or a new node: it gets the vote of one that is silent for 5 min."
-        yield Finding(WARNING, f"None of the quorum's {len(voters)} voters may fail.", then)
+        yield DoctorFinding(WARNING, f"None of the quorum's {len(voters)} voters may fail.", then)
 
 
 # --- partitions and topics -------------------------------------------------------------------------------------------
 
 
-def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[Finding]:
+def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     places = [(f"{topic.name}-{p.partition}", topic, p) for topic in topics for p in topic.partitions]
     running = {node.endpoint.broker_id for node in cluster.nodes if node.details and not node.endpoint.fenced}
     lost = [name for name, _, p in places if p.leader is None and running.issuperset(p.replicas)]
@@ -261,19 +268,19 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
             "disk of several' in the operations guide). Otherwise let a replica lead with the records that it has, "
             "and lose the rest: ottla partition elect TOPIC --unclean"
         )
-        yield Finding(ERROR, what, then)
+        yield DoctorFinding(ERROR, what, then)
     leaderless = [name for name, _, p in places if p.leader is None and not running.issuperset(p.replicas)]
     if leaderless:
         then = "Start the nodes of the replicas. If these are lost for good: ottla partition elect TOPIC --unclean"
-        yield Finding(ERROR, f"{_few_have(leaderless)} no leader.", then)
+        yield DoctorFinding(ERROR, f"{_few_have(leaderless)} no leader.", then)
     starved = [name for name, topic, p in places if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
     if starved:
         then = "Writes with acks=all fail there. Start the nodes that are down, or lower min.insync.replicas."
-        yield Finding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
+        yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
     behind = [name for name, _, p in places if p.leader is not None and is_behind(p) and name not in starved]
     if behind:
         then = "Start their nodes: replicas then catch up by themselves. To see which are missing: ottla partition ls"
-        yield Finding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
+        yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
     drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
     moved = sum(
         p.leader is not None and p.leader != p.replicas[0] and p.replicas[0] not in drained
@@ -282,7 +289,7 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
     )
     if moved and moved * 4 > len(places) and not behind and not starved:
         what = f"The preferred replica does not lead {moved} of {counted(len(places), 'partition')}."
-        yield Finding(ADVICE, what, "It soon takes over by itself, or at once with: ottla partition elect TOPIC")
+        yield DoctorFinding(ADVICE, what, "It soon takes over by itself, or at once with: ottla partition elect TOPIC")
 
 
 def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:
@@ -291,18 +298,18 @@ def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:
     return min(factor, int(configured) if configured is not None else (2 if factor >= 3 else 1))
 
 
-def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[Finding]:
+def _topics(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     single = [topic.name for topic in topics if topic.partitions and len(topic.partitions[0].replicas) == 1]
     if single and len({node.endpoint.machine or node.endpoint.broker_id for node in cluster.nodes}) > 1:
         then = "A lost disk loses their records. To add replicas: ottla partition move TOPIC --to N,N,N"
         what = f"{_few_have(single)} only one replica in a cluster of {len(cluster.nodes)} nodes."
-        yield Finding(WARNING, what, then)
+        yield DoctorFinding(WARNING, what, then)
     risky = [topic.name for topic in topics if topic.partitions and _acknowledges_alone(topic)]
     if risky:
         then = (
             "An acknowledged record may be on one disk only. To change it: ottla topic set NAME min.insync.replicas=2"
         )
-        yield Finding(ADVICE, f"{_few_have(risky)} several replicas, but min.insync.replicas=1.", then)
+        yield DoctorFinding(ADVICE, f"{_few_have(risky)} several replicas, but min.insync.replicas=1.", then)
 
 
 def _acknowledges_alone(topic: "TopicMetadata") -> bool:
@@ -322,17 +329,17 @@ def _few_have(names: list[str]) -> str:
 # --- the Kafka port --------------------------------------------------------------------------------------------------
 
 
-def _kafka(cluster: "ClusterDescription", kafka: Mapping[int, str | None]) -> Iterator[Finding]:
+def _kafka(cluster: "ClusterDescription", kafka: Mapping[int, str | None]) -> Iterator[DoctorFinding]:
     replaced = replaced_nodes(cluster)
     endpoints = [node.endpoint for node in cluster.nodes if node.endpoint.broker_id not in replaced]
     without = [f"n{each.broker_id}" for each in endpoints if each.kafka_port is None]
     if without and len(without) < len(endpoints):
         then = "Kafka clients see no leader for its partitions. Give all nodes --kafka HOST:PORT, or all --kafka off."
-        yield Finding(ERROR, f"{_few_have(without)} no Kafka port, but other nodes have one.", then)
+        yield DoctorFinding(ERROR, f"{_few_have(without)} no Kafka port, but other nodes have one.", then)
     inside = [f"n{each.broker_id}" for each in endpoints if each.kafka_external is None]
     if inside and len(inside) < len(endpoints):
         then = "Clients of the other network see no leader for its partitions. Set kafka.external.listen on all nodes."
-        yield Finding(ERROR, f"{_few_have(inside)} no external Kafka port, but other nodes have one.", then)
+        yield DoctorFinding(ERROR, f"{_few_have(inside)} no external Kafka port, but other nodes have one.", then)
     yield from _shared_addresses(endpoints)
     for endpoint in endpoints:
         yield from _kafka_of(endpoint, kafka.get(endpoint.broker_id))
@@ -343,7 +350,7 @@ def _told(endpoint: "BrokerEndpoint") -> list[str]:
     return [f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses]
 
 
-def _shared_addresses(endpoints: "list[BrokerEndpoint]") -> Iterator[Finding]:
+def _shared_addresses(endpoints: "list[BrokerEndpoint]") -> Iterator[DoctorFinding]:
     """Find nodes that advertise one address: that of a load balancer, or a setting that was copied to every node."""
     for address in sorted({address for each in endpoints for address in _told(each)}):
         names = [f"n{each.broker_id}" for each in endpoints if address in _told(each)]
@@ -352,19 +359,19 @@ def _shared_addresses(endpoints: "list[BrokerEndpoint]") -> Iterator[Finding]:
                 "A client must reach each node by an address of its own. Set kafka.advertise (or "
                 "kafka.external.advertise), or use different ports."
             )
-            yield Finding(ERROR, f"{_few(names)} all send Kafka clients to {address}.", then)
+            yield DoctorFinding(ERROR, f"{_few(names)} all send Kafka clients to {address}.", then)
 
 
-def _kafka_of(endpoint: "BrokerEndpoint", problem: str | None) -> Iterator[Finding]:
+def _kafka_of(endpoint: "BrokerEndpoint", problem: str | None) -> Iterator[DoctorFinding]:
     name, told = f"n{endpoint.broker_id}", _told(endpoint)
     if endpoint.kafka_port is None:
         return
     if _is_loopback(endpoint.kafka_host) and not _is_loopback(endpoint.host):
         what = f"{name} sends Kafka clients to {told[0]}, which clients on other machines cannot reach."
-        yield Finding(ERROR, what, "Set advertise or kafka.advertise to a host name that clients can reach.")
+        yield DoctorFinding(ERROR, what, "Set advertise or kafka.advertise to a host name that clients can reach.")
     if problem is not None:
         then = "Set advertise or kafka.advertise to an address that clients can reach, or open that port to them."
-        yield Finding(ERROR, f"{name} sends Kafka clients to {' or '.join(told)}: {problem}.", then)
+        yield DoctorFinding(ERROR, f"{name} sends Kafka clients to {' or '.join(told)}: {problem}.", then)
 
 
 def _is_loopback(host: str) -> bool:

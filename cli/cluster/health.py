@@ -14,7 +14,7 @@ POLL_S = 0.1
 REDRAW_S = 1.0
 COLUMNS = ("node", "address", "ready", "state")
 
-Address = tuple[str, int]
+HostAndPort = tuple[str, int]
 
 
 def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: float | None, output: Output) -> int:
@@ -37,7 +37,7 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
         time.sleep(POLL_S if waiting else REDRAW_S)
 
 
-def _observe_with_hints(servers: str, seeds: list[Address]) -> dict[str, Any]:
+def _observe_with_hints(servers: str, seeds: list[HostAndPort]) -> dict[str, Any]:
     try:
         return observe(seeds)
     except NotAuthorized as error:
@@ -54,7 +54,7 @@ def _is_done(healthy: bool, watch: bool, exit_when_healthy: bool, deadline_s: fl
 
 
 def observe(
-    seeds: list[Address],
+    seeds: list[HostAndPort],
     ask: Callable[[str, int], dict[str, Any] | None] = describe,
     ready: Callable[[str, int], bool] = is_ready,
 ) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def observe(
     accounts = [(address, account) for address in seeds if (account := ask(*address)) is not None]
     account = _first_account([account for _, account in accounts])
     voters = [(int(number), (str(host), int(port))) for number, host, port in account.get("voters", ())]
-    nodes: list[tuple[int | None, Address]] = list(voters)
+    nodes: list[tuple[int | None, HostAndPort]] = list(voters)
     if not voters:
         nodes = [(None, seed) for seed in seeds]
     rows = [_row(number, address, ask, ready, account.get("cluster_id")) for number, address in nodes]
@@ -91,7 +91,7 @@ def _first_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
 
 def _row(
     number: int | None,
-    address: Address,
+    address: HostAndPort,
     ask: Callable[[str, int], dict[str, Any] | None],
     ready: Callable[[str, int], bool],
     cluster_id: str | None,

@@ -70,11 +70,11 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
     import aiohttp
 
-    from ottla.client.cluster.login import Login, NoAnswer
+    from ottla.client.cluster.login import Login, LoginTimeout
     from ottla.client.cluster.reach import reach
     from ottla.client.cluster.tls import scheme_of
     from ottla.client.errors import AuthenticationFailed
-    from ottla.log.environment.chance import SystemChance
+    from ottla.log.environment.chance import SystemRandomSource
     from ottla.protocol.addresses import Address
 
     address = Address(host, port)
@@ -85,11 +85,11 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
     async def token() -> str:
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=tls or True)) as session:
-            return await Login(credentials, scheme_of(tls)).token(session, address, SystemChance())
+            return await Login(credentials, scheme_of(tls)).token(session, address, SystemRandomSource())
 
     try:
         return {"Authorization": f"Bearer {asyncio.run(token())}"}
-    except NoAnswer:
+    except LoginTimeout:
         return None
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import ssl
 
-    from ottla.protocol.records import BrokerEndpoint
+    from ottla.protocol.metadata import BrokerEndpoint
 
 TRY_S = 10.0
 """Timeout. At its first Kafka request a node loads code, which takes some seconds on a busy machine."""
@@ -65,7 +65,7 @@ async def _ask(host: str, port: int, tls: "ssl.SSLContext | None", api: int, ver
 
 
 def _read_cluster_id(answer: bytes) -> str:
-    """Read the cluster id from a Metadata response.
+    """Read the cluster id from a SchemaMetadata response.
 
     | correlation id: i32 | throttle: i32 | brokers: array of | id: i32 | host | port: i32 | rack | | cluster id |
     """

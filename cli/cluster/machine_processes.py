@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import structlog
 
-from ottla.broker.config import Settings
 from ottla.broker.main import reads_certificates_at_hangup
 from ottla.broker.observability.structured_logs import configure_logs
+from ottla.broker.settings import Settings
 
 from ..problems import EXIT_DONE, EXIT_FAILED
 from .machine_settings import all_settings

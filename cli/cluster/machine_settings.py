@@ -11,10 +11,11 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ottla.broker.config import Settings, is_machine_name, setting_name
+from ottla.broker.settings import Settings, setting_name
+from ottla.broker.settings_check import is_machine_name
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.log.directory.manager import PARTITION_NAME
-from ottla.raft.membership.identity import Identity
+from ottla.raft.membership.identity import DirectoryIdentity
 
 LISTENERS = ("http", "kafka", "kafka_external_listen", "schemas_http")
 ADDRESSES = (*LISTENERS, "kafka_advertise", "kafka_external_advertise")
@@ -81,9 +82,9 @@ def _has_partitions(path: Path) -> bool:
     return False
 
 
-def _identity(data: Path) -> Identity | None:
+def _identity(data: Path) -> DirectoryIdentity | None:
     with suppress(OSError, msgspec.MsgspecError):
-        return msgspec.json.decode((data / "identity.json").read_bytes(), type=Identity)
+        return msgspec.json.decode((data / "identity.json").read_bytes(), type=DirectoryIdentity)
     return None
 
 

@@ -6,14 +6,14 @@ from typing import NamedTuple
 LISTEN = "0A"
 
 
-class Owner(NamedTuple):
+class PortOwner(NamedTuple):
     """The process that listens on a port, with the name of its program."""
 
     pid: int
     name: str
 
 
-def port_owner(port: int, proc: Path = Path("/proc")) -> Owner | None:
+def port_owner(port: int, proc: Path = Path("/proc")) -> PortOwner | None:
     """Return the process that listens on ``port``, or None if there is none or it belongs to another user."""
     inodes = _listening_inodes(port, proc)
     if not inodes:
@@ -21,7 +21,7 @@ def port_owner(port: int, proc: Path = Path("/proc")) -> Owner | None:
     wanted = {f"socket:[{inode}]" for inode in inodes}
     for process in proc.iterdir():
         if process.name.isdigit() and _holds(process, wanted):
-            return Owner(int(process.name), _read(process / "comm").strip() or "?")
+            return PortOwner(int(process.name), _read(process / "comm").strip() or "?")
     return None
 
 

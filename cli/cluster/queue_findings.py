@@ -21,11 +21,11 @@ IDLE_S, DAY_S = 3_600, 86_400
 DELAYED_MAX = 20_000
 RETENTION, RETENTION_GROUPS = "retention.ms", "retention.groups"
 
-Problem = tuple[bool, str, str]
+QueueProblem = tuple[bool, str, str]
 """Whether it needs attention soon, what is wrong, and the remedy."""
 
 
-async def queue_problems(client: "Client") -> list[Problem]:
+async def queue_problems(client: "Client") -> list[QueueProblem]:
     """Return the problems of all queues whose nodes answer."""
     try:
         listed = await client.admin.list_groups()
@@ -36,7 +36,7 @@ async def queue_problems(client: "Client") -> list[Problem]:
     except OttlaError:
         return []  # the findings about nodes have the reason
     now_ms = client.cluster.clock.now_ms()
-    found: list[Problem] = []
+    found: list[QueueProblem] = []
     if len(groups) > GROUPS_MAX:
         what = f"Only the queues of {GROUPS_MAX} of {len(groups):,} groups were examined."
         found.append((False, what, "List all: ottla queue ls"))
@@ -54,11 +54,11 @@ async def queue_problems(client: "Client") -> list[Problem]:
     return found
 
 
-def _not_examined(subject: str, error: NotAuthorized) -> Problem:
+def _not_examined(subject: str, error: NotAuthorized) -> QueueProblem:
     return True, f"{subject} not examined: {visible(str(error.args[0])).rstrip('.')}.", advise(error, "") or ""
 
 
-def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int) -> Iterator[Problem]:
+def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int) -> Iterator[QueueProblem]:
     name = f"{visible(queue.topic)} for {visible(queue.group)}"
     show = f"ottla queue show {visible(quote(queue.topic))} -g {visible(quote(queue.group))}"
     age_s = 0.0 if queue.oldest_ms is None else (now_ms - queue.oldest_ms) / 1000

@@ -16,8 +16,8 @@ from .node_libraries import without_unused_parts
 from .port_owner import port_owner
 
 if TYPE_CHECKING:
-    from ottla.broker.config import Settings
     from ottla.broker.node import Node
+    from ottla.broker.settings import Settings
 
 CONFIG_FILE = Path("ottla.toml")
 
@@ -77,7 +77,8 @@ def parse_pairs(pairs: Sequence[str]) -> dict[str, str]:
 
 def name_the_owner(settings: "Settings", door: str = "http") -> OttlaError:
     """Return the error for a port that is in use, with the process that has it. ``door`` is the settings field."""
-    from ottla.broker.config import option_of, parse_address
+    from ottla.broker.listener_addresses import parse_address
+    from ottla.broker.settings import option_of
 
     host, port = parse_address(getattr(settings, door), door)
     owner = port_owner(port)

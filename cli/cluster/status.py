@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
     from ottla.client.errors import OttlaError
-    from ottla.protocol.records import PartitionMetadata, TopicMetadata
+    from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
 NODE_COLUMNS: tuple[str, ...] = (
     "node",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..output import Output, show_document
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .status import describe_all
-from .top_figures import GroupFigures, Look, NodeFigures, TopicFigures, compare, read_figures
+from .top_figures import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, read_figures
 from .top_view import paint, show_plain
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from ottla.client.admin import Admin, ClusterDescription
     from ottla.client.client import Client
-    from ottla.protocol.records import TopicMetadata
+    from ottla.protocol.metadata import TopicMetadata
 
 TOPICS_MAX = 200
 GROUPS_MAX = 50
@@ -91,7 +91,7 @@ async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> A
             before = now
 
 
-async def _look(client: "Client", session: "aiohttp.ClientSession") -> Look:
+async def _look(client: "Client", session: "aiohttp.ClientSession") -> TopSample:
     """Ask the cluster for all figures. Those of a node that does not answer are missing.
 
     Raises OttlaError if no node answers.
@@ -101,7 +101,7 @@ async def _look(client: "Client", session: "aiohttp.ClientSession") -> Look:
     figures, ends, (groups, unseen) = await asyncio.gather(
         _scrape_all(client, session, cluster), _ends(client, named[:TOPICS_MAX]), _groups(client.admin)
     )
-    return Look(
+    return TopSample(
         client.cluster.clock.monotonic(),
         describe_all(cluster, topics, sees_all=await missing_permission(client, "describe", "topic") is None),
         figures,
@@ -113,7 +113,7 @@ async def _look(client: "Client", session: "aiohttp.ClientSession") -> Look:
 
 async def _scrape_all(
     client: "Client", session: "aiohttp.ClientSession", cluster: "ClusterDescription"
-) -> dict[int, NodeFigures]:
+) -> dict[int, NodeCounters]:
     from ottla.client.cluster.tls import scheme_of
     from ottla.protocol.addresses import Address
 
@@ -125,7 +125,7 @@ async def _scrape_all(
     return {node.broker_id: figures for node, figures in zip(nodes, pages, strict=True) if figures is not None}
 
 
-async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str, str]) -> NodeFigures | None:
+async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str, str]) -> NodeCounters | None:
     import aiohttp
 
     try:
@@ -135,25 +135,25 @@ async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str,
         return None
 
 
-async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, TopicFigures]:
+async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, TopicCounters]:
     """Return the sum of the end offsets of each topic, or None if the leader of one partition does not answer."""
     from ottla.client.consume.offsets import list_offsets
-    from ottla.protocol.records import LATEST, OffsetResult
+    from ottla.protocol.offsets import LATEST, OffsetResult
 
     await client.cluster.refresh(topic.name for topic in topics)
 
-    async def ask(topic: "TopicMetadata") -> TopicFigures:
+    async def ask(topic: "TopicMetadata") -> TopicCounters:
         numbers = [state.partition for state in topic.partitions]
         assert topic.topic_id is not None
         answers = await list_offsets(client.cluster, topic.topic_id, numbers, LATEST, timeout_s=OFFSETS_TIMEOUT_S)
         told = [answer.offset for answer in answers.values() if isinstance(answer, OffsetResult)]
         known = [offset for offset in told if offset is not None]
-        return TopicFigures(len(numbers), sum(known) if len(known) == len(numbers) else None)
+        return TopicCounters(len(numbers), sum(known) if len(known) == len(numbers) else None)
 
     return dict(zip([topic.name for topic in topics], await _few_at_once(topics, ask), strict=True))
 
 
-async def _groups(admin: "Admin") -> tuple[dict[str, GroupFigures], int]:
+async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
     """Return the figures of groups by name, and how many were not asked for. Errors of coordinators are ignored."""
     from ottla.client.errors import OttlaError
 
@@ -171,7 +171,7 @@ async def _groups(admin: "Admin") -> tuple[dict[str, GroupFigures], int]:
     asked = listed[:GROUPS_MAX]
     lags = await _few_at_once([group.group_id for group in asked], ask)
     figures = {
-        group.group_id: GroupFigures(group.state, group.members, lag) for group, lag in zip(asked, lags, strict=True)
+        group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(asked, lags, strict=True)
     }
     return figures, len(listed) - len(asked)
 

@@ -13,7 +13,7 @@ SCRAPED = {
 REQUESTS = "ottla_request_seconds_count{"
 
 
-class NodeFigures(NamedTuple):
+class NodeCounters(NamedTuple):
     """The counters of a node since its start, and its memory, as its metrics report them."""
 
     cpu_s: float | None = None
@@ -24,14 +24,14 @@ class NodeFigures(NamedTuple):
     requests: float | None = None
 
 
-class TopicFigures(NamedTuple):
+class TopicCounters(NamedTuple):
     """The figures of a topic. ``ends`` is the sum of its end offsets, or None if a leader did not answer."""
 
     partitions: int
     ends: int | None
 
 
-class GroupFigures(NamedTuple):
+class GroupCounters(NamedTuple):
     """The figures of a consumer group. ``lag`` is None if it is unknown."""
 
     state: str
@@ -39,7 +39,7 @@ class GroupFigures(NamedTuple):
     lag: int | None
 
 
-class Look(NamedTuple):
+class TopSample(NamedTuple):
     """All figures of one moment. ``status`` is the document of `ottla status`.
 
     ``unseen`` is the number of topics and groups that were not asked for, because there are too many.
@@ -47,13 +47,13 @@ class Look(NamedTuple):
 
     at_s: float
     status: Mapping[str, Any]
-    figures: Mapping[int, NodeFigures]
-    topics: Mapping[str, TopicFigures]
-    groups: Mapping[str, GroupFigures]
+    figures: Mapping[int, NodeCounters]
+    topics: Mapping[str, TopicCounters]
+    groups: Mapping[str, GroupCounters]
     unseen: int = 0
 
 
-def read_figures(exposition: str) -> NodeFigures:
+def read_figures(exposition: str) -> NodeCounters:
     """Read the needed counters from a page of Prometheus metrics. Other lines are ignored."""
     found: dict[str, float] = {}
     for line in exposition.splitlines():
@@ -65,10 +65,10 @@ def read_figures(exposition: str) -> NodeFigures:
             found[field] = found.get(field, 0.0) + float(text)
         except ValueError:
             continue
-    return NodeFigures(**found)
+    return NodeCounters(**found)
 
 
-def compare(before: Look | None, now: Look) -> dict[str, Any]:
+def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
     """Return the document that `ottla top` shows. Its rates are None if there is no earlier look."""
     seconds = None if before is None else max(now.at_s - before.at_s, 1e-6)
     nodes = [_node(row, before, now, seconds) for row in now.status["nodes"]]
@@ -88,9 +88,9 @@ def compare(before: Look | None, now: Look) -> dict[str, Any]:
     }
 
 
-def _node(row: Mapping[str, Any], before: Look | None, now: Look, seconds: float | None) -> dict[str, Any]:
-    figures = now.figures.get(row["node"], NodeFigures())
-    earlier = NodeFigures() if before is None else before.figures.get(row["node"], NodeFigures())
+def _node(row: Mapping[str, Any], before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
+    figures = now.figures.get(row["node"], NodeCounters())
+    earlier = NodeCounters() if before is None else before.figures.get(row["node"], NodeCounters())
     return {
         "machine": row.get("machine"),
         **{
@@ -105,7 +105,7 @@ def _node(row: Mapping[str, Any], before: Look | None, now: Look, seconds: float
     }
 
 
-def _topic(name: str, before: Look | None, now: Look, seconds: float | None) -> dict[str, Any]:
+def _topic(name: str, before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
     figures = now.topics[name]
     earlier = None if before is None or name not in before.topics else before.topics[name].ends
     return {
@@ -116,7 +116,7 @@ def _topic(name: str, before: Look | None, now: Look, seconds: float | None) -> 
     }
 
 
-def _group(name: str, before: Look | None, now: Look, seconds: float | None) -> dict[str, Any]:
+def _group(name: str, before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
     figures = now.groups[name]
     earlier = None if before is None or name not in before.groups else before.groups[name].lag
     change = None

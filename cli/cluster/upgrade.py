@@ -8,11 +8,9 @@ from ..sdk import describe_cluster, with_client
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
-    from ottla.protocol.records import DescribeNodeResponse
+    from ottla.protocol.nodes import DescribeNodeResponse
 
 COLUMNS = ("node", "release", "levels", "sealed", "problem")
-RETIRE_LEVEL = 2
-"""The cluster's level from which on it can forget a node."""
 
 
 def show_upgrade(servers: str, output: Output) -> None:

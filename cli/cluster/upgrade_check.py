@@ -17,13 +17,14 @@ from .upgrade import answers_of, level_of
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
-    from ottla.protocol.records import ConfigEntry, TopicMetadata
+    from ottla.protocol.admin import ConfigEntry
+    from ottla.protocol.metadata import TopicMetadata
 
 BACKUP_BYTES = 64 << 20
 """Room for a copy of the metadata, which has a few MB."""
 
 
-class Check(NamedTuple):
+class UpgradeCheck(NamedTuple):
     """One condition of a rolling upgrade. ``detail`` says what is wrong and what to do, or what was found."""
 
     check: str
@@ -38,7 +39,7 @@ def show_check(servers: str, config: Path | None, output: Output) -> int:
     checks = [*examine(cluster, topics), _settings(settings, _names_in(file))]
     order = order_of(cluster)
     if output is Output.table:
-        show_table([check._asdict() for check in checks], Check._fields)
+        show_table([check._asdict() for check in checks], UpgradeCheck._fields)
         print(f"\norder    {', '.join(f'n{number}' for number in order)}: observers, voters, the quorum's leader last")
     else:
         show_document({"checks": [check._asdict() for check in checks], "order": order}, output)
@@ -56,57 +57,60 @@ async def _ask(
     return cluster, await client.admin.list_topics(), settings
 
 
-def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[Check]:
+def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[UpgradeCheck]:
     """Yield the conditions that the cluster itself shows."""
     from ottla.raft.peers.levels import KNOWN
 
     level, answers = level_of(cluster), dict(answers_of(cluster))
     unfit = KNOWN.why_unfit(level)
     known = f"this release knows levels {KNOWN}, and the cluster is at level {level}"
-    yield Check("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
+    yield UpgradeCheck("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
     silent = [f"n{node.endpoint.broker_id}" for node in cluster.nodes if node.endpoint.broker_id not in answers]
     then = "Start them, or finish the upgrade with --without if they are gone for good"
-    yield Check("nodes", not silent, f"{', '.join(silent)} do not answer. {then}." if silent else "all answer")
+    yield UpgradeCheck("nodes", not silent, f"{', '.join(silent)} do not answer. {then}." if silent else "all answer")
     behind = sum(row["under_replicated"] + row["leaderless"] for row in map(summarize, topics))
     then = "Wait until they are in sync, or ask: ottla doctor"
     trouble = f"{counted(behind, 'partition')} with replicas that are not in sync. {then}"
-    yield Check("replicas", not behind, trouble if behind else "all are in sync")
+    yield UpgradeCheck("replicas", not behind, trouble if behind else "all are in sync")
     yield _quorum(len(voters_of(cluster)), len(voters_of(cluster)) - len(idle_voters(cluster)))
     full = [f"n{number}" for number, told in answers.items() if (told.room_bytes or told.free_bytes) < BACKUP_BYTES]
     trouble = f"{', '.join(full)} have less than {BACKUP_BYTES >> 20} MiB of room for a copy. Free some disk space."
-    yield Check("backup", not full, trouble if full else "all nodes have room for a copy of the metadata")
+    yield UpgradeCheck("backup", not full, trouble if full else "all nodes have room for a copy of the metadata")
 
 
-def _quorum(voters: int, answering: int) -> Check:
+def _quorum(voters: int, answering: int) -> UpgradeCheck:
     spare = answering - (voters // 2 + 1)
     if spare > 0:
-        return Check("quorum", True, f"{answering} of {voters} voters answer, and {spare} may be away")
+        return UpgradeCheck("quorum", True, f"{answering} of {voters} voters answer, and {spare} may be away")
     then = "While one restarts, no topic or leader can change. Upgrade when that does no harm."
-    return Check("quorum", False, f"{answering} of {voters} voters answer, and none may be away. {then}")
+    return UpgradeCheck("quorum", False, f"{answering} of {voters} voters answer, and none may be away. {then}")
 
 
 def _names_in(file: bytes | None) -> set[str]:
     """Return the names of the settings in a file and the environment. Raises ConfigError for unknown ones."""
     import os
 
-    from ottla.broker.config import origins_of, setting_name
+    from ottla.broker.config import origins_of
+    from ottla.broker.settings import setting_name
 
     return {setting_name(field) for field in origins_of({}, environment=os.environ, file=file)[1]}
 
 
-def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[str]) -> Check:
+def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[str]) -> UpgradeCheck:
     """Compare the settings that nodes were started with, and those that are given here, with both releases."""
-    from ottla.broker.config import Settings, setting_name
+    from ottla.broker.settings import Settings, setting_name
 
     known = {setting_name(field) for field in Settings.__struct_fields__}
     given = {entry.name for entries in nodes.values() for entry in entries if entry.source == "node"}
     if gone := sorted(given - known):
-        return Check("settings", False, f"This release does not know {', '.join(gone)}. Remove them before its start.")
+        return UpgradeCheck(
+            "settings", False, f"This release does not know {', '.join(gone)}. Remove them before its start."
+        )
     told = [{entry.name for entry in entries} for entries in nodes.values()]
     if new := sorted(name for name in here if any(name not in names for names in told)):
         then = "Add them when the upgrade is finished, or the old release does not start if you go back."
-        return Check("settings", False, f"The old release does not know {', '.join(new)}. {then}")
-    return Check("settings", True, "both releases know all that are set")
+        return UpgradeCheck("settings", False, f"The old release does not know {', '.join(new)}. {then}")
+    return UpgradeCheck("settings", True, "both releases know all that are set")
 
 
 def order_of(cluster: "ClusterDescription") -> list[int]:

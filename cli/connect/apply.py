@@ -6,7 +6,7 @@ from pathlib import Path
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.connect.configuration import read_tables
 from ottla.connect.workers.changes import change, check_may_change
-from ottla.connect.workers.configs import Configs, Records, created
+from ottla.connect.workers.configs import ConfigRecords, Configs, created
 from ottla.connect.workers.groups import create_topics, group_of
 from ottla.connect.workers.overview import Overview, overview
 from ottla.connect.workers.properties import Properties, check_properties, properties_of
@@ -38,8 +38,8 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
         return
     confirm(f"Change {counted(len(changed), 'connector')}?", yes)
 
-    def decide(configs: Configs) -> Records:
-        records: Records = {}
+    def decide(configs: Configs) -> ConfigRecords:
+        records: ConfigRecords = {}
         for name, properties in changed.items():
             if configs.connectors.get(name) != before.get(name):
                 raise OttlaError(f"{name} was changed meanwhile.", hint="Run the command again.")

@@ -1,7 +1,7 @@
 """`ottla connect pause`, `resume`, `stop`, `restart` and `rm`."""
 
-from ottla.connect.workers.changes import Decide, change
-from ottla.connect.workers.configs import Configs, Records, Target, removed, restarted, targeted
+from ottla.connect.workers.changes import DecideConfigChange, change
+from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.properties import Properties
 
@@ -12,11 +12,11 @@ from .connectors import no_connector
 from .held_back import tell_held_back
 
 
-def _change(name: str, decide: Decide, servers: str, group: str) -> Properties:
+def _change(name: str, decide: DecideConfigChange, servers: str, group: str) -> Properties:
     """Write records about a connector, and return its settings. Raises NotFound if there is none."""
     found: Properties = {}
 
-    def find_and_decide(configs: Configs) -> Records:
+    def find_and_decide(configs: Configs) -> ConfigRecords:
         nonlocal found
         if name not in configs.connectors:
             raise no_connector(name)
@@ -30,8 +30,8 @@ def _change(name: str, decide: Decide, servers: str, group: str) -> Properties:
 
 def set_target(name: str, target: str, servers: str, group: str) -> None:
     """Start, pause or stop a connector."""
-    properties = _change(name, lambda _: targeted(name, Target(target)), servers, group)
-    if target == Target.STOPPED:
+    properties = _change(name, lambda _: targeted(name, TargetState(target)), servers, group)
+    if target == TargetState.STOPPED:
         tell_held_back(name, properties, servers, group_of(group).offsets)
 
 

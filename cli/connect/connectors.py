@@ -6,7 +6,7 @@ from typing import Any
 
 from ottla.client import Client, OttlaError
 from ottla.connect.workers.groups import group_of
-from ottla.connect.workers.overview import Overview, Shown, overview
+from ottla.connect.workers.overview import ConnectorOverview, Overview, overview
 from ottla.connect.workers.properties import is_sink, use_of
 
 from ..cluster.status import CLEAR, REDRAW_S
@@ -26,7 +26,7 @@ def list_all(servers: str, group: str, output: Output) -> None:
         talk("No worker runs. Start one: ottla connect start")
 
 
-def _row(each: Shown) -> dict[str, Any]:
+def _row(each: ConnectorOverview) -> dict[str, Any]:
     return {
         "connector": each.name,
         "type": "sink" if is_sink(each.properties) else "source",
@@ -73,7 +73,7 @@ async def _lag(client: Client, name: str) -> int | None:
         return None
 
 
-def _print(each: Shown, lag: int | None, output: Output) -> None:
+def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
     tasks = [
         {
             "task": number,

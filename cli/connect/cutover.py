@@ -11,7 +11,7 @@ from ..options import confirm
 from ..output import counted, talk
 from ..sdk import with_client
 
-Offsets = dict[tuple[str, int], int]
+GroupOffsetMap = dict[tuple[str, int], int]
 Refusals = list[tuple[str, OttlaError]]
 
 
@@ -50,7 +50,7 @@ def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: 
 
 async def _translate(
     mirror: Configured, offsets_topic: str, groups: list[str], refusals: Refusals, client: Client
-) -> dict[str, Offsets]:
+) -> dict[str, GroupOffsetMap]:
     """Print and return the offsets of the groups that can be moved."""
     from ottla.connect.connectors.kafka.cutover import groups_of, translated
     from ottla.connect.connectors.kafka.source import KafkaSource
@@ -58,7 +58,7 @@ async def _translate(
     source = mirror.make()
     assert isinstance(source, KafkaSource)
     compares = not mirror.transforms and not mirror.use_schema
-    moved: dict[str, Offsets] = {}
+    moved: dict[str, GroupOffsetMap] = {}
     notes = [] if compares else [f"{mirror.name} changes records, so they are not compared with Kafka's."]
     for group in groups or await groups_of(source):
         try:
@@ -79,7 +79,7 @@ async def _translate(
     return moved
 
 
-async def _store(moved: dict[str, Offsets], refusals: Refusals, client: Client) -> int:
+async def _store(moved: dict[str, GroupOffsetMap], refusals: Refusals, client: Client) -> int:
     """Set the offsets, and return for how many groups that has succeeded."""
     stored = 0
     for group, offsets in moved.items():

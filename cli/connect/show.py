@@ -9,7 +9,7 @@ from ottla.connect.configuration import find_connector, installed_connectors
 from ottla.connect.described import Described, describe_settings
 from ottla.connect.tasks.ledger import forget_positions, read_positions
 from ottla.connect.workers.changes import change
-from ottla.connect.workers.configs import Configs, Records, restarted
+from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
 from ottla.connect.workers.groups import group_of
 
 from ..options import confirm
@@ -51,7 +51,7 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     place = group_of(group)
     with_client(servers, lambda client: forget_positions(client, name, place.name, place.offsets))
 
-    def restart(configs: Configs) -> Records:
+    def restart(configs: Configs) -> ConfigRecords:
         return restarted(name, include_tasks=True, only_failed=False) if name in configs.connectors else {}
 
     with advised(servers):

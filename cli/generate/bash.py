@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 
-from .grammar import Command, Value
+from .grammar import CliCommand, CliValue
 
-SCRIPT = r"""# Completion of ottla for bash. Load it with: source <(ottla generate completion bash)
+BASH_SCRIPT = r"""# Completion of ottla for bash. Load it with: source <(ottla generate completion bash)
 
 # Looks up what can follow the words of a command, or of a command and its option.
 _ottla_look_up() {
@@ -48,13 +48,13 @@ complete -F _ottla ottla
 """
 
 
-def bash_script(root: Command) -> str:
+def bash_script(root: CliCommand) -> str:
     """Return the script."""
     lines = [line for command in root.walk() for line in _cases(command)]
-    return SCRIPT % "\n".join(f"    {line} ;;" for line in lines)
+    return BASH_SCRIPT % "\n".join(f"    {line} ;;" for line in lines)
 
 
-def _cases(command: Command) -> Iterator[str]:
+def _cases(command: CliCommand) -> Iterator[str]:
     names = [name for option in command.options for name in option.names]
     valued = [name for option in command.options if option.value is not None for name in option.names]
     below = [each.path[-1] for each in command.commands]
@@ -66,7 +66,7 @@ def _cases(command: Command) -> Iterator[str]:
             yield f"{patterns}) {' '.join(told)}"
 
 
-def _of_values(values: Iterable[Value]) -> list[str]:
+def _of_values(values: Iterable[CliValue]) -> list[str]:
     choices = [choice for value in values for choice in value.choices]
     return [*_assignments(words=choices), *(["paths=1"] if any(value.is_path for value in values) else [])]
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 
-from .grammar import Command, Option, Value
+from .grammar import CliCommand, CliOption, CliValue
 
-SCRIPT = """# Completion of ottla for fish. Write it to ~/.config/fish/completions/ottla.fish
+FISH_SCRIPT = """# Completion of ottla for fish. Write it to ~/.config/fish/completions/ottla.fish
 
 set -g __ottla_commands %s
 set -g __ottla_valued %s
@@ -30,7 +30,7 @@ complete -c ottla -f
 """
 
 
-def fish_script(root: Command) -> str:
+def fish_script(root: CliCommand) -> str:
     """Return the script."""
     commands = list(root.walk())
     valued = (
@@ -41,35 +41,35 @@ def fish_script(root: Command) -> str:
         for name in option.names
     )
     lines = [line for command in commands for line in _lines(command)]
-    return SCRIPT % (_list(command.words for command in commands[1:]), _list(valued), "\n".join(lines))
+    return FISH_SCRIPT % (_list(command.words for command in commands[1:]), _list(valued), "\n".join(lines))
 
 
-def _lines(command: Command) -> Iterator[str]:
+def _lines(command: CliCommand) -> Iterator[str]:
     start = f"complete -c ottla -n '__ottla_at {command.words}'"
     for each in command.commands:
-        yield f"{start} -a {each.path[-1]} -d {_quoted(each.help)}"
+        yield f"{start} -a {each.path[-1]} -d {_fish_quoted(each.help)}"
     for value in command.arguments:
         if value.choices or value.is_path:
-            yield f"{start} {_value(value)}"
+            yield f"{start} {_fish_value(value)}"
     for option in command.options:
-        yield f"{start} {_option(option)}"
+        yield f"{start} {_fish_option(option)}"
 
 
-def _option(option: Option) -> str:
+def _fish_option(option: CliOption) -> str:
     names = (f"-l {name[2:]}" if name.startswith("--") else f"-s {name[1:]}" for name in option.names)
-    value = "" if option.value is None else f" -r {_value(option.value)}"
-    return f"{' '.join(names)}{value} -d {_quoted(option.help)}"
+    value = "" if option.value is None else f" -r {_fish_value(option.value)}"
+    return f"{' '.join(names)}{value} -d {_fish_quoted(option.help)}"
 
 
-def _value(value: Value) -> str:
+def _fish_value(value: CliValue) -> str:
     if value.choices:
-        return f"-f -a {_quoted(' '.join(value.choices))}"
+        return f"-f -a {_fish_quoted(' '.join(value.choices))}"
     return "-F" if value.is_path else "-f"
 
 
 def _list(texts: Iterable[str]) -> str:
-    return " ".join(map(_quoted, texts))
+    return " ".join(map(_fish_quoted, texts))
 
 
-def _quoted(text: str) -> str:
+def _fish_quoted(text: str) -> str:
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"

@@ -8,7 +8,7 @@ PATHS = ("FILE", "DIR")
 """Values with these names are paths."""
 
 
-class Value(NamedTuple):
+class CliValue(NamedTuple):
     """An argument, or the value of an option: a path, or a text for which ``choices`` may have suggestions."""
 
     name: str
@@ -16,16 +16,16 @@ class Value(NamedTuple):
     is_path: bool
 
 
-class Option(NamedTuple):
+class CliOption(NamedTuple):
     """An option with all its spellings. ``value`` is None for a flag."""
 
     names: tuple[str, ...]
     help: str
-    value: Value | None
+    value: CliValue | None
     repeats: bool
 
 
-class Command(NamedTuple):
+class CliCommand(NamedTuple):
     """A command with its arguments, or a group of commands. ``path`` has the words that call it, without ``ottla``.
 
     The last argument may be given several times if ``repeats``.
@@ -33,32 +33,32 @@ class Command(NamedTuple):
 
     path: tuple[str, ...]
     help: str
-    options: tuple[Option, ...]
-    arguments: tuple[Value, ...]
+    options: tuple[CliOption, ...]
+    arguments: tuple[CliValue, ...]
     repeats: bool
-    commands: tuple["Command", ...]
+    commands: tuple["CliCommand", ...]
 
     @property
     def words(self) -> str:
         """All words that call the command."""
         return " ".join(("ottla", *self.path))
 
-    def walk(self) -> Iterator["Command"]:
+    def walk(self) -> Iterator["CliCommand"]:
         """Yield this command and all below it."""
         yield self
         for command in self.commands:
             yield from command.walk()
 
 
-HELP = Option(("--help",), "Show this message and exit", None, False)
+HELP = CliOption(("--help",), "Show this message and exit", None, False)
 
 
-def read_command(command: Any, path: tuple[str, ...] = ()) -> Command:
+def read_command(command: Any, path: tuple[str, ...] = ()) -> CliCommand:
     """Read a command of typer and everything below it."""
     shown = [parameter for parameter in command.params if not getattr(parameter, "hidden", False)]
     arguments = [parameter for parameter in shown if parameter.param_type_name == "argument"]
     below = getattr(command, "commands", {}).items()
-    return Command(
+    return CliCommand(
         path,
         _short(command.help),
         (*(_option(parameter) for parameter in shown if parameter.param_type_name == "option"), HELP),
@@ -68,17 +68,17 @@ def read_command(command: Any, path: tuple[str, ...] = ()) -> Command:
     )
 
 
-def _option(parameter: Any) -> Option:
+def _option(parameter: Any) -> CliOption:
     names = (*parameter.opts, *parameter.secondary_opts)
     value = None if parameter.is_flag else _value(parameter)
-    return Option(names, _short(parameter.help), value, bool(parameter.multiple))
+    return CliOption(names, _short(parameter.help), value, bool(parameter.multiple))
 
 
-def _value(parameter: Any) -> Value:
+def _value(parameter: Any) -> CliValue:
     name = str(parameter.metavar or parameter.name.upper())
     choices = [str(getattr(choice, "value", choice)) for choice in getattr(parameter.type, "choices", ())]
     words = [word for word in name.split("|") if "|" in name and word.islower()]  # as in start|end|@TIME
-    return Value(name, tuple(choices or words), name.removesuffix("...") in PATHS)
+    return CliValue(name, tuple(choices or words), name.removesuffix("...") in PATHS)
 
 
 def _short(text: str | None) -> str:

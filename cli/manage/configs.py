@@ -14,7 +14,7 @@ from ..sdk import with_client
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
-    from ottla.protocol.records import ConfigEntry
+    from ottla.protocol.admin import ConfigEntry
 
 T = TypeVar("T")
 
@@ -69,7 +69,8 @@ def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
 
 def show_settings(config: Path | None, origin: bool, output: Output) -> None:
     """Print every setting that `ottla start` would use here without options."""
-    from ottla.broker.config import origins_of, setting_name
+    from ottla.broker.config import origins_of
+    from ottla.broker.settings import setting_name
 
     path = config or CONFIG_FILE
     file = read_config(path, optional=config is None)

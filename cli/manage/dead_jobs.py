@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.records import ConsumerRecord
 
-COLUMNS = ("partition", "offset", "attempts", "died", "reason", "value")
+DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "value")
 VALUE_MAX = 60
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 
 
-class Letter(NamedTuple):
+class QueueDeadLetter(NamedTuple):
     """A dead letter of one queue."""
 
     partition: int
@@ -33,7 +33,7 @@ class Letter(NamedTuple):
     value: bytes | None
 
 
-async def _letters(client: "Client", topic: str, group: str) -> list[Letter]:
+async def _letters(client: "Client", topic: str, group: str) -> list[QueueDeadLetter]:
     """Return the dead letters of a queue, the newest of each job. Raises NotFound."""
     configs = {entry.name: entry.value for entry in await client.admin.group_config(group)}
     place = configs.get(DEAD_LETTERS)
@@ -44,7 +44,7 @@ async def _letters(client: "Client", topic: str, group: str) -> list[Letter]:
         )
     if await _is_missing(client, place):
         return []
-    found: dict[tuple[int, int], Letter] = {}
+    found: dict[tuple[int, int], QueueDeadLetter] = {}
     async with client.consumer(place) as consumer:
         async for record in consumer.read_to_end():
             letter = _letter(record, topic, group)
@@ -60,7 +60,7 @@ async def _is_missing(client: "Client", topic: str) -> bool:
     return True
 
 
-def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> Letter | None:
+def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> QueueDeadLetter | None:
     """Return a record as a dead letter of this queue, or None if it is another one."""
     headers = {name: value.decode(errors="replace") for name, value in record.headers if value is not None}
     about = {name.removeprefix(DEAD_LETTER_HEADER): value for name, value in headers.items()}
@@ -71,16 +71,18 @@ def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> L
         taking = int(headers.get(TAKING_HEADER, attempts))
     except (KeyError, ValueError):
         return None
-    return Letter(partition, offset, attempts, taking, record.timestamp_ms, about.get("message", ""), record.value)
+    return QueueDeadLetter(
+        partition, offset, attempts, taking, record.timestamp_ms, about.get("message", ""), record.value
+    )
 
 
 def list_dead(servers: str, topic: str, group: str, output: Output) -> None:
     """Print the dead letters of a queue, the oldest first."""
     letters = with_client(servers, lambda client: _letters(client, topic, group))
-    show_rows([_row(letter) for letter in letters], COLUMNS, output, ("died",))
+    show_rows([_row(letter) for letter in letters], DEAD_LETTER_COLUMNS, output, ("died",))
 
 
-def _row(letter: Letter) -> dict[str, Any]:
+def _row(letter: QueueDeadLetter) -> dict[str, Any]:
     from datetime import UTC, datetime
 
     value = None if letter.value is None else letter.value.decode(errors="replace")
@@ -97,7 +99,7 @@ def _row(letter: Letter) -> dict[str, Any]:
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     """Give dead jobs back to the group's workers. Those that are not dead any more stay as they are."""
 
-    async def revive(client: "Client", letters: list[Letter]) -> Counter[ErrorCode]:
+    async def revive(client: "Client", letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
         from ottla.client.administration.queues import revive_jobs
 
         jobs = [DeadJob(letter.partition, letter.offset, letter.taking) for letter in letters]

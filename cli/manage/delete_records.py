@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..output import Output, show_rows, talk
 from ..problems import UsageProblem
-from ..records.places import Moment, parse_place
+from ..records.places import TimestampPosition, parse_place
 from ..sdk import validating, with_client
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> T
     async def look(client: "Client") -> TrimPlan:
         async with client.consumer(topic, partitions=tuple(partitions) or None) as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
-            if isinstance(place, Moment):
+            if isinstance(place, TimestampPosition):
                 found = await consumer.offsets_for_times(dict.fromkeys(starts, place.timestamp_ms))
                 targets = {number: ends[number] if at is None else at for number, at in found.items()}
             elif isinstance(place, int):

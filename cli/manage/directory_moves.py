@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ottla.client.errors import RequestFailed
+from ottla.log.model import TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 
 from ..output import Output, counted, show_bytes, show_document, talk
@@ -12,7 +13,7 @@ from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
 from ..sdk import with_client
 from .partitions import POLL_S, check_nodes, find_topic, partition_of
-from .replica_places import OnDisk, Place, replicas_of
+from .replica_places import ReplicaLocation, replicas_of
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -76,7 +77,7 @@ def move_to_directory(
     with_client(servers, work)
 
 
-async def _chosen(client: "Client", topic: str, numbers: Sequence[int], node: int) -> list[Place]:
+async def _chosen(client: "Client", topic: str, numbers: Sequence[int], node: int) -> list[TopicPartitionKey]:
     """Return the named partitions, or else all that have a replica on the node. Raises NotFound."""
     known = await find_topic(client, topic)
     await check_nodes(client, (node,))
@@ -114,7 +115,7 @@ def _report(refused: Sequence["ReplicaDirectoryResult"]) -> None:
         raise problems[-1]
 
 
-async def _watch(client: "Client", node: int, targets: Mapping[Place, str], bar: Bar) -> None:
+async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey, str], bar: Bar) -> None:
     """Report the progress until no replica moves to its target any more. Raises RequestFailed if one is not there."""
     said, most = "", 0
     while True:
@@ -135,7 +136,7 @@ async def _watch(client: "Client", node: int, targets: Mapping[Place, str], bar:
         _check_arrived(f"{topic}-{number}", node, found.get((topic, number)), target)
 
 
-def _check_arrived(name: str, node: int, found: OnDisk | None, target: str) -> None:
+def _check_arrived(name: str, node: int, found: ReplicaLocation | None, target: str) -> None:
     if found is None:
         raise RequestFailed(
             ErrorCode.REPLICA_NOT_AVAILABLE, f"{name}: the replica has left node {node}, or has gone offline"

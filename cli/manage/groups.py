@@ -18,8 +18,9 @@ from ..records.places import parse_place
 from ..sdk import with_client
 
 if TYPE_CHECKING:
-    from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange, Place
+    from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange
     from ottla.client.client import Client
+    from ottla.log.model import TopicPartitionKey
 
 T = TypeVar("T")
 
@@ -112,12 +113,12 @@ def remove(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output)
     talk(f"Removed {name}.")
 
 
-def parse_targets(to: Sequence[str]) -> "dict[Place, int | str] | str":
+def parse_targets(to: Sequence[str]) -> "dict[TopicPartitionKey, int | str] | str":
     """Convert the values of ``--to``: to offsets by partition, or to one position for all partitions.
 
     Raises UsageProblem.
     """
-    exact: dict[Place, int | str] = {}
+    exact: dict[TopicPartitionKey, int | str] = {}
     for text in to:
         if found := _EXACT.fullmatch(text):
             place = found["topic"], int(found["partition"])
@@ -139,7 +140,7 @@ def parse_targets(to: Sequence[str]) -> "dict[Place, int | str] | str":
     return place_of_all if isinstance(place_of_all, str) else to[0]
 
 
-def _parse_what(text: str) -> "str | Place":
+def _parse_what(text: str) -> "str | TopicPartitionKey":
     found = _WHAT.fullmatch(text)
     if found is None:
         raise UsageProblem(f"{text!r} is not TOPIC or TOPIC:PARTITION")

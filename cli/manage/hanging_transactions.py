@@ -12,14 +12,14 @@ from ..output import Output, show_rows, talk
 from ..problems import NotFound, UsageProblem
 from ..sdk import with_client
 
-COLUMNS = ("topic", "partition", "producer", "epoch", "offset")
+HANGING_COLUMNS = ("topic", "partition", "producer", "epoch", "offset")
 _PLACE = re.compile(r"(?P<topic>[^:]+):(?P<partition>[0-9]{1,9})", re.ASCII)
 
 
 def list_hanging(servers: str, output: Output) -> None:
     """Print a row for each hanging transaction. If a node did not answer, OttlaError is raised last."""
     found = with_client(servers, lambda client: client.admin.list_hanging_transactions())
-    show_rows([hanging_document(each) for each in found.transactions], COLUMNS, output)
+    show_rows([hanging_document(each) for each in found.transactions], HANGING_COLUMNS, output)
     check_complete(found.unanswered, leaderless=with_client(servers, leaderless_partitions))
 
 
@@ -41,6 +41,6 @@ def abort_hanging(servers: str, place: str, producer: int, *, dry_run: bool, yes
             raise NotFound(str(error.args[0]), hint="List all: ottla txn ls --hanging") from error
         raise
     if dry_run:
-        show_rows([hanging_document(found)], COLUMNS, output)
+        show_rows([hanging_document(found)], HANGING_COLUMNS, output)
     else:
         talk(f"Aborted the transaction of producer {producer} in {topic}-{partition}.")

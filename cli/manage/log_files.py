@@ -11,7 +11,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
 from ..progress import progress
 
 if TYPE_CHECKING:
-    from ottla.log.tools.verify import Verdict
+    from ottla.log.tools.verify import VerificationResult
 
 COLUMNS = ("partition", "segments", "batches", "records", "start", "end", "size", "problems")
 
@@ -68,7 +68,7 @@ def verify_below(directory: Path, output: Output) -> int:
     return EXIT_FAILED if any(row["problems"] for row in found) else EXIT_DONE
 
 
-def _verdict_on(name: str, verdict: "Verdict") -> dict[str, Any]:
+def _verdict_on(name: str, verdict: "VerificationResult") -> dict[str, Any]:
     return {
         "partition": name,
         "segments": verdict.segments,

@@ -5,8 +5,9 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import OttlaError
+from ottla.protocol.features import RETIRE_NODE_LEVEL
 
-from ..cluster.upgrade import RETIRE_LEVEL, answers_of, is_usable
+from ..cluster.upgrade import answers_of, is_usable
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
 from ..problems import NotFound
@@ -17,15 +18,16 @@ from .second_node import second_node_warning
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
-    from ottla.client.administration.rebalancing import Move, Place
+    from ottla.client.administration.rebalancing import Move
     from ottla.client.client import Client
+    from ottla.log.model import TopicPartitionKey
 
 FENCE_WAIT_S = 30.0
 POLL_S = 0.1
 NAMES_MAX = 5
 
 
-class Chosen(NamedTuple):
+class SelectedNodes(NamedTuple):
     """The node, or all nodes of the machine, that a command names."""
 
     name: str  # for messages: n2, or the machine's name
@@ -33,12 +35,12 @@ class Chosen(NamedTuple):
     cluster: "ClusterDescription"
 
 
-class Plan(NamedTuple):
+class DecommissionPlan(NamedTuple):
     """How replicas leave the chosen nodes."""
 
-    chosen: Chosen
+    chosen: SelectedNodes
     moves: "list[Move]"
-    under_way: "list[Place]"  # partitions that an earlier command began to move away
+    under_way: "list[TopicPartitionKey]"  # partitions that an earlier command began to move away
     leaderless: list[str]  # partitions there that cannot be copied now
 
 
@@ -152,9 +154,9 @@ def why_it_stays(cluster: "ClusterDescription", node: int, name: str = "") -> st
     ``name`` is that of its machine, if the command concerns all nodes there.
     """
     name = name or f"n{node}"
-    if not is_usable(cluster, RETIRE_LEVEL):
+    if not is_usable(cluster, RETIRE_NODE_LEVEL):
         return (
-            f"The cluster will still list {name}, because it is not at level {RETIRE_LEVEL} yet. "
+            f"The cluster will still list {name}, because it is not at level {RETIRE_NODE_LEVEL} yet. "
             "To see what is missing: ottla upgrade status"
         )
     if node in dict(answers_of(cluster)):
@@ -172,7 +174,7 @@ async def _retire(client: "Client", node: int) -> None:
     await client.admin.retire_node(node)
 
 
-async def _plan(client: "Client", where: str, by: int | None) -> Plan:
+async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPlan:
     from ottla.client.administration.rebalancing import DoesNotFit, vacate
     from ottla.log.model import BrokerId
 
@@ -201,15 +203,15 @@ async def _plan(client: "Client", where: str, by: int | None) -> Plan:
     held = [(topic.name, state) for topic in topics for state in topic.partitions if {*state.replicas} & {*nodes}]
     under_way = [(topic, state.partition) for topic, state in held if {*state.removing} & {*nodes}]
     leaderless = [f"{topic}-{state.partition}" for topic, state in held if state.leader is None]
-    return Plan(chosen, moves, under_way, leaderless)
+    return DecommissionPlan(chosen, moves, under_way, leaderless)
 
 
-async def _validate(client: "Client", plan: Plan) -> None:
+async def _validate(client: "Client", plan: DecommissionPlan) -> None:
     await _validate_drain(client, plan.chosen.nodes)
     await validate_moves(client, {move.place: list(move.after) for move in plan.moves})
 
 
-async def _carry_out(client: "Client", plan: Plan, watch: bool) -> None:
+async def _carry_out(client: "Client", plan: DecommissionPlan, watch: bool) -> None:
     for node in plan.chosen.nodes:
         await client.admin.drain_node(node)
     if not plan.moves and not plan.under_way:
@@ -224,7 +226,7 @@ async def _carry_out(client: "Client", plan: Plan, watch: bool) -> None:
         talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
 
 
-async def _choose(client: "Client", where: str) -> Chosen:
+async def _choose(client: "Client", where: str) -> SelectedNodes:
     """Find the node with this number, or the nodes of the machine with this name. Raises NotFound."""
     cluster = await describe_cluster(client)
     endpoints = [known.endpoint for known in cluster.nodes]
@@ -234,4 +236,4 @@ async def _choose(client: "Client", where: str) -> Chosen:
         nodes, name, kind = [e.broker_id for e in endpoints if e.machine == where], where, "node or machine"
     if not nodes:
         raise NotFound(f"there is no {kind} {where}", hint="List all nodes: ottla node ls")
-    return Chosen(name, tuple(nodes), cluster)
+    return SelectedNodes(name, tuple(nodes), cluster)

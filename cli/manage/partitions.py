@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import NotAuthorized, OttlaError
-from ottla.log.model import BrokerId
+from ottla.log.model import BrokerId, TopicPartitionKey
 
 from ..cluster.status import CLEAR, REDRAW_S
 from ..incomplete import check_complete, incomplete, some_of
@@ -16,26 +16,26 @@ from ..output import Output, counted, show_bytes, show_document, show_rows, show
 from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
 from ..sdk import advise, require_permission, validating, with_client
-from .replica_places import OnDisk, Place, replicas_by_node
+from .replica_places import ReplicaLocation, replicas_by_node
 
 if TYPE_CHECKING:
     from ottla.client.administration.reassignment import Changed, ReplicaState
     from ottla.client.client import Client
-    from ottla.protocol.records import PartitionMetadata, TopicMetadata
+    from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
 COLUMNS = ("topic", "partition", "leader", "epoch", "replicas", "isr", "adding", "removing", "left")
 SPARE_COLUMNS = ("adding", "removing", "left", "epoch")
 REPLICA_COLUMNS = ("node", "role", "in_sync", "log_end", "lag", "left", "directory")
 POLL_S = 0.5
 
-Disks = Mapping[int, Mapping[Place, OnDisk]]
-Errors = Mapping[int, OttlaError]
+Disks = Mapping[int, Mapping[TopicPartitionKey, ReplicaLocation]]
+ErrorsByNode = Mapping[int, OttlaError]
 
 
 def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: bool, output: Output) -> None:
     """Print a row for each partition, with the bytes that its moves still have to copy."""
 
-    async def ask(client: "Client") -> tuple[list[dict[str, Any]], Errors]:
+    async def ask(client: "Client") -> tuple[list[dict[str, Any]], ErrorsByNode]:
         topics = [known for known in await client.admin.list_topics() if topic in (None, known.name)]
         if topic is not None and not topics:
             topics = [await find_topic(client, topic)]
@@ -67,7 +67,7 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
         time.sleep(REDRAW_S)
 
 
-def _check_directories(errors: Errors, *, is_needed: bool = False) -> None:
+def _check_directories(errors: ErrorsByNode, *, is_needed: bool = False) -> None:
     """Raise OttlaError if a node did not list its log directories.
 
     Users without that permission get a note instead, unless the directories are part of what they asked for.
@@ -84,7 +84,7 @@ def _check_directories(errors: Errors, *, is_needed: bool = False) -> None:
 def show_partition(servers: str, topic: str, number: int, output: Output) -> None:
     """Print a partition, with a row for each replica."""
 
-    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], tuple[Disks, Errors]]:
+    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], tuple[Disks, ErrorsByNode]]:
         known = await find_topic(client, topic)
         state = partition_of(known, number)
         replicas = (await client.admin.replica_states([known]))[topic, number]
@@ -212,12 +212,12 @@ def elect(
     talk(f"{counted(changed.changed, 'leader')} elected.")
 
 
-async def validate_moves(client: "Client", moves: Mapping[Place, Sequence[int] | None]) -> None:
+async def validate_moves(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None]) -> None:
     """Raise the error with which the cluster would refuse one of these moves."""
     report(await _validated(client, moves))
 
 
-async def _validated(client: "Client", moves: Mapping[Place, Sequence[int] | None]) -> "Changed":
+async def _validated(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None]) -> "Changed":
     from ottla.client.administration.reassignment import Changed
 
     changed = Changed(0, ())
@@ -254,7 +254,7 @@ async def check_nodes(client: "Client", numbers: Iterable[int]) -> None:
             raise NotFound(f"there is no node {number}", hint="List all nodes: ottla node ls")
 
 
-async def until_moved(client: "Client", moves: Mapping[Place, Sequence[int] | None]) -> None:
+async def until_moved(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None]) -> None:
     """Report the progress of moves until all have ended. Raises OttlaError if one has not reached its target."""
     with progress("copying", None, in_bytes=True) as bar:
         await _watch_moves(client, moves, bar)
@@ -273,7 +273,7 @@ async def until_moved(client: "Client", moves: Mapping[Place, Sequence[int] | No
     talk("Done.")
 
 
-async def _watch_moves(client: "Client", moves: Mapping[Place, Sequence[int] | None], bar: Bar) -> None:
+async def _watch_moves(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None], bar: Bar) -> None:
     said = ""
     most = 0
     while True:
@@ -360,7 +360,7 @@ def _left(row: Mapping[str, Any]) -> str | None:
     return " ".join(parts) or None
 
 
-def _replica(state: "PartitionMetadata", replica: "ReplicaState", on_disk: OnDisk | None) -> dict[str, Any]:
+def _replica(state: "PartitionMetadata", replica: "ReplicaState", on_disk: ReplicaLocation | None) -> dict[str, Any]:
     broker = replica.broker
     role = "adding" if broker in state.adding else "removing" if broker in state.removing else "replica"
     return {

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
     from ottla.raft.membership.survey import Survivor
 
-COLUMNS = ("node", "address", "role", "term", "entry", "leader", "problem")
+SURVIVOR_COLUMNS = ("node", "address", "role", "term", "entry", "leader", "problem")
 LEAD_WAIT_S = 60.0
 POLL_S = 0.2
 
-Found = Mapping[str, "Survivor | str"]
+Survivors = Mapping[str, "Survivor | str"]
 """By address: what a node has, or why it did not answer."""
 
 
@@ -36,7 +36,7 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
         failed.hint = "Start the nodes that are left. A cluster with a secret needs --secret-file FILE."
         raise failed
     if chosen is None:
-        show_rows(rows_of(found), COLUMNS, output)
+        show_rows(survivor_rows(found), SURVIVOR_COLUMNS, output)
         talk(advice(survivors))
         return
     node = next((each for each in survivors.values() if each.node_id == chosen), None)
@@ -47,7 +47,7 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
     run_async(_begin(address, node, secret))
 
 
-def newest_generation(found: Found) -> "dict[str, Survivor]":
+def newest_generation(found: Survivors) -> "dict[str, Survivor]":
     """Return the nodes that answered, without those that still follow an older quorum, each once."""
     answers = {address: each for address, each in found.items() if not isinstance(each, str)}
     newest = max((each.generation.number for each in answers.values()), default=0)
@@ -60,7 +60,7 @@ def best_of(survivors: "Mapping[str, Survivor]") -> "Survivor":
     return max(survivors.values(), key=lambda each: (each.term, each.index, each.is_voter, -each.node_id))
 
 
-def rows_of(found: Found) -> list[dict[str, Any]]:
+def survivor_rows(found: Survivors) -> list[dict[str, Any]]:
     """Return a row for each address that was asked."""
     return [
         {
@@ -125,7 +125,7 @@ def _read(secret_file: Path) -> bytes:
         raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
 
 
-async def _survey(servers: str, secret: bytes | None) -> Found:
+async def _survey(servers: str, secret: bytes | None) -> Survivors:
     """Ask these nodes, and all that they know."""
     import aiohttp
 
@@ -143,13 +143,13 @@ async def _survey(servers: str, secret: bytes | None) -> Found:
 
 
 async def _look(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":
-    from ottla.log.environment.chance import SystemChance
+    from ottla.log.environment.chance import SystemRandomSource
     from ottla.raft.membership.forming_desk import url_of
-    from ottla.raft.membership.survey import NoAnswer, ask_survivor
+    from ottla.raft.membership.survey import SurvivorUnreachable, ask_survivor
 
     try:
-        return await ask_survivor(session, url_of(address), secret, SystemChance())
-    except NoAnswer as problem:
+        return await ask_survivor(session, url_of(address), secret, SystemRandomSource())
+    except SurvivorUnreachable as problem:
         return str(problem)
 
 
@@ -157,17 +157,17 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
     """Begin the new quorum, and wait until the node leads it."""
     import aiohttp
 
-    from ottla.log.environment.chance import SystemChance
+    from ottla.log.environment.chance import SystemRandomSource
     from ottla.raft.membership.forming_desk import url_of
-    from ottla.raft.membership.survey import Begin, NoAnswer, RecoveryRefused, ask_survivor
+    from ottla.raft.membership.survey import BeginRecovery, RecoveryRefused, SurvivorUnreachable, ask_survivor
 
-    wish = Begin(node.challenge, node.cluster_id)
+    wish = BeginRecovery(node.challenge, node.cluster_id)
     async with aiohttp.ClientSession() as session:
         try:
-            begun = await ask_survivor(session, url_of(address), secret, SystemChance(), wish)
+            begun = await ask_survivor(session, url_of(address), secret, SystemRandomSource(), wish)
         except RecoveryRefused as refused:
             raise OttlaError(f"n{node.node_id} refused: {refused}.", code="OTTLA-RECOVERY-REFUSED") from refused
-        except NoAnswer as problem:
+        except SurvivorUnreachable as problem:
             hint = "Look whether it began a new quorum: ottla quorum recover"
             raise OttlaError(f"n{node.node_id}: {problem}.", code="OTTLA-RECOVERY-UNKNOWN", hint=hint) from problem
         for _ in range(round(LEAD_WAIT_S / POLL_S)):

@@ -13,9 +13,10 @@ from ..sdk import describe_cluster, require_permission, with_client
 from .partitions import report, until_moved, validate_moves
 
 if TYPE_CHECKING:
-    from ottla.client.administration.rebalancing import Machines, Move, Place, Racks, Replicas
+    from ottla.client.administration.rebalancing import Machines, Move, Racks, Replicas
     from ottla.client.client import Client
-    from ottla.protocol.records import BrokerEndpoint, PartitionMetadata, TopicMetadata
+    from ottla.log.model import TopicPartitionKey
+    from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
 
 COLUMNS = ("topic", "partition", "before", "after", "copies")
 
@@ -81,7 +82,7 @@ def machines_of(endpoints: "Iterable[BrokerEndpoint]") -> "Machines":
     return {node.broker_id: node.machine for node in endpoints if node.machine}
 
 
-def replicas_of(topics: "Iterable[TopicMetadata]") -> "dict[Place, Replicas]":
+def replicas_of(topics: "Iterable[TopicMetadata]") -> "dict[TopicPartitionKey, Replicas]":
     """Return the replicas of each partition, as they will be after the moves under way."""
     return {(topic.name, state.partition): target_of(state) for topic in topics for state in topic.partitions}
 

@@ -10,7 +10,7 @@ from ..output import counted
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
-    from ottla.protocol.records import TopicMetadata
+    from ottla.protocol.metadata import TopicMetadata
 
 
 def second_node_warning(

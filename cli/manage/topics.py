@@ -15,7 +15,8 @@ from .configs import COLUMNS as CONFIG_COLUMNS, config_row, without_units
 if TYPE_CHECKING:
     from ottla.client.admin import PartitionDescription, TopicDescription
     from ottla.client.client import Client
-    from ottla.protocol.records import ConfigEntry, TopicMetadata
+    from ottla.protocol.admin import ConfigEntry
+    from ottla.protocol.metadata import TopicMetadata
 
 LIST_COLUMNS = ("name", "partitions", "replication", "under_replicated", "leaderless")
 ALWAYS_SHOWN = ("max.message.bytes", "min.insync.replicas", "retention.ms")
@@ -55,7 +56,7 @@ def preview_removal(servers: str, name: str, output: Output) -> None:
 
 def list_all(servers: str, output: Output, everything: bool = False) -> None:
     """Print a row for each topic. With ``everything``, also for those that the cluster keeps for itself."""
-    from ottla.protocol.groups import INTERNAL_TOPICS
+    from ottla.protocol.group_fields import INTERNAL_TOPICS
 
     topics = with_client(servers, lambda client: client.admin.list_topics())
     shown = [topic for topic in topics if everything or topic.name not in INTERNAL_TOPICS]

@@ -12,7 +12,7 @@ from ..output import talk
 from ..problems import UsageProblem, show_problem
 from ..progress import Bar, progress
 from ..sdk import with_client
-from .places import Last, Moment, Start, parse_place, parse_start
+from .places import LastPosition, StartPosition, TimestampPosition, parse_place, parse_start
 from .record_text import record_formatter
 
 if TYPE_CHECKING:
@@ -94,12 +94,16 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
     with_client(servers, work)
 
 
-def _check_order(options: ConsumeOptions, start: Start, end: str | int | Moment | None) -> None:
+def _check_order(options: ConsumeOptions, start: StartPosition, end: str | int | TimestampPosition | None) -> None:
     """Refuse an end before the start, if both are offsets or both are times."""
     both = (start, end)
     if (
         (isinstance(start, int) and isinstance(end, int) and end < start)
-        or (isinstance(start, Moment) and isinstance(end, Moment) and end.timestamp_ms < start.timestamp_ms)
+        or (
+            isinstance(start, TimestampPosition)
+            and isinstance(end, TimestampPosition)
+            and end.timestamp_ms < start.timestamp_ms
+        )
         or both == ("latest", "earliest")
     ):
         raise UsageProblem(
@@ -113,7 +117,7 @@ def _check_topics(options: ConsumeOptions) -> None:
         raise UsageProblem("the command needs either topics or a --pattern", hint="Name topics, or use --pattern RE.")
 
 
-def _check_pattern(options: ConsumeOptions, start: Start) -> None:
+def _check_pattern(options: ConsumeOptions, start: StartPosition) -> None:
     if not isinstance(start, str) or options.partitions:
         raise UsageProblem(
             "--pattern with --follow reads all partitions, from start or end",
@@ -134,7 +138,7 @@ async def _matching(client: "Client", pattern: str) -> tuple[str, ...]:
     return found
 
 
-def _check_group(options: ConsumeOptions, start: Start) -> None:
+def _check_group(options: ConsumeOptions, start: StartPosition) -> None:
     if not isinstance(start, str):
         raise UsageProblem(
             "with --group, --from can only be start or end, for partitions without a committed offset",
@@ -149,8 +153,8 @@ def _check_group(options: ConsumeOptions, start: Start) -> None:
 
 def _readers(
     client: "Client",
-    start: Start,
-    end: "str | int | Moment | None",
+    start: StartPosition,
+    end: "str | int | TimestampPosition | None",
     options: ConsumeOptions,
     printer: "_Printer",
 ) -> "list[Coroutine[Any, Any, None]]":
@@ -214,20 +218,20 @@ async def _until_done(readers: "Sequence[asyncio.Future[None]]", printer: "_Prin
 async def _read(
     client: "Client",
     topic: str,
-    start: Start,
-    end: str | int | Moment | None,
+    start: StartPosition,
+    end: str | int | TimestampPosition | None,
     options: ConsumeOptions,
     printer: "_Printer",
 ) -> None:
     partitions = tuple(options.partitions) or None
-    begin = "earliest" if isinstance(start, Moment | Last | int) else start
+    begin = "earliest" if isinstance(start, TimestampPosition | LastPosition | int) else start
     async with client.consumer(topic, start=begin, partitions=partitions, **options.reading) as consumer:
-        if isinstance(start, Moment):
+        if isinstance(start, TimestampPosition):
             await consumer.seek_to_time(start.timestamp_ms)
         if isinstance(start, int):
             await _begin_at(consumer, start)
         ends = {} if options.follow else await _ends(consumer, end)
-        if isinstance(start, Last):
+        if isinstance(start, LastPosition):
             await _print_last(consumer, start.records, ends, printer)
             if printer.full.is_set() or not options.follow:
                 return
@@ -260,11 +264,11 @@ async def _print_last(consumer: "Consumer", count: int, ends: dict[int, int], pr
         printer.print(record)
 
 
-async def _ends(consumer: "Consumer", end: str | int | Moment | None) -> dict[int, int]:
+async def _ends(consumer: "Consumer", end: str | int | TimestampPosition | None) -> dict[int, int]:
     """Return the offsets to stop at. Partitions that are read to their end are left out."""
     if end is None or end == "latest":
         return {}
-    if isinstance(end, Moment):
+    if isinstance(end, TimestampPosition):
         found = await consumer.offsets_for_times(dict.fromkeys(consumer.partitions, end.timestamp_ms))
         return {number: offset for number, offset in found.items() if offset is not None}
     if isinstance(end, int):

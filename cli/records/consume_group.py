@@ -56,7 +56,7 @@ async def read_as_member(
     else:
         joined = client.consumer(wanted, group=group, start=start, auto_commit=False, **options)
     async with joined as consumer:
-        reading = asyncio.ensure_future(_read(consumer, printer))
+        reading = asyncio.ensure_future(_read_as_member(consumer, printer))
         drained = asyncio.ensure_future(_until_drained(consumer)) if not follow else asyncio.ensure_future(_for_ever())
         explaining = asyncio.ensure_future(_explain_wait(consumer, group))
         try:
@@ -84,7 +84,7 @@ async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
         )
 
 
-async def _read(consumer: "GroupConsumer", printer: Printer) -> None:
+async def _read_as_member(consumer: "GroupConsumer", printer: Printer) -> None:
     committing: list[asyncio.Task[None]] = []
     try:
         await _print_and_commit(consumer, printer, committing)

@@ -7,7 +7,7 @@ from ottla.protocol.json_text import documents
 from ottla.protocol.text_files import MarkedText, NotText
 
 from .json_records import parse_json_record
-from .record_text import BadRecord, TextRecord
+from .record_text import BadInputRecord, TextRecord
 
 
 class InputRecord(NamedTuple):
@@ -18,16 +18,16 @@ class InputRecord(NamedTuple):
     size: int
 
 
-class BadPart(BadRecord):
+class BadPart(BadInputRecord):
     """A part of the input has a bad record. ``before`` has the records of this part that come before it."""
 
-    def __init__(self, error: BadRecord, before: list[InputRecord]) -> None:
+    def __init__(self, error: BadInputRecord, before: list[InputRecord]) -> None:
         super().__init__(*error.args, hint=error.hint)
         self.before = before
 
 
-class Reader(Protocol):
-    """Reads records from chunks of the input. Raises BadRecord, which names the place."""
+class RecordParser(Protocol):
+    """Reads records from chunks of the input. Raises BadInputRecord, which names the place."""
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
         """Return the records that ``chunk`` completes."""
@@ -87,18 +87,18 @@ class LineReader:
         self._line = 0
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
-        """Return a record for each line that ``chunk`` completes. Raises BadRecord."""
+        """Return a record for each line that ``chunk`` completes. Raises BadInputRecord."""
         return self._read(lambda: self._splitter.receive(chunk))
 
     def end(self) -> list[InputRecord]:
-        """Return a record for each line that is left. Raises BadRecord."""
+        """Return a record for each line that is left. Raises BadInputRecord."""
         return self._read(self._splitter.end)
 
     def _read(self, split: Callable[[], list[bytes]]) -> list[InputRecord]:
         try:
             return self._parsed(split())
         except NotText as error:
-            raise BadRecord(f"{self.place(self._line + 1)}: {error}.") from error
+            raise BadInputRecord(f"{self.place(self._line + 1)}: {error}.") from error
 
     def _parsed(self, lines: list[bytes]) -> list[InputRecord]:
         first = self._line + 1
@@ -130,7 +130,7 @@ class JsonReader(LineReader):
         self._first = 0
 
     def end(self) -> list[InputRecord]:
-        """Return the records that are left. Raises BadRecord."""
+        """Return the records that are left. Raises BadInputRecord."""
         records = super().end()
         return records if self._whole is None else [*records, *kept(self._documents(self._whole))]
 
@@ -152,8 +152,8 @@ class JsonReader(LineReader):
     def _one(self, text: bytes, line: int) -> InputRecord:
         try:
             return InputRecord(self._parse(text), line, len(text))
-        except BadRecord as error:
-            raise BadRecord(f"{self.place(line)}: {error.args[0]}", hint=error.hint) from error
+        except BadInputRecord as error:
+            raise BadInputRecord(f"{self.place(line)}: {error.args[0]}", hint=error.hint) from error
 
     def _documents(self, lines: list[bytes]) -> Iterator[InputRecord]:
         before = self._first - 1
@@ -161,9 +161,11 @@ class JsonReader(LineReader):
             text = b"\n".join(lines).decode()
             found = list(documents("\n" * before + text))
         except UnicodeDecodeError as error:
-            raise BadRecord(f"{self.place(self._first)}: the text is not UTF-8.", hint="Save it as UTF-8.") from error
+            raise BadInputRecord(
+                f"{self.place(self._first)}: the text is not UTF-8.", hint="Save it as UTF-8."
+            ) from error
         except ValueError as error:
-            raise BadRecord(f"{self._name}{error}.") from error
+            raise BadInputRecord(f"{self._name}{error}.") from error
         for line, document in found:
             yield self._one(document.encode(), line)
 
@@ -174,7 +176,7 @@ def kept(records: Iterator[InputRecord]) -> list[InputRecord]:
     try:
         for record in records:
             found.append(record)
-    except BadRecord as error:
+    except BadInputRecord as error:
         raise BadPart(error, found) from error
     return found
 

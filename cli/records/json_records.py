@@ -6,7 +6,7 @@ from ottla.client.records import to_timestamp_ms
 from ottla.protocol.json_fields import decode_base64, partition_number, plain_words
 from ottla.protocol.json_text import compact, documents, on_one_line
 
-from .record_text import BadRecord, Headers, TextRecord
+from .record_text import BadInputRecord, Headers, TextRecord
 
 FIELDS = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
 HINT = f"Write an object with any of {', '.join(FIELDS)}."
@@ -34,9 +34,9 @@ _PAIRS = msgspec.json.Decoder(list[tuple[str, msgspec.Raw]])
 
 
 def parse_json_record(line: bytes) -> TextRecord:
-    """Read an object that ``show_json`` wrote. Topic and offset are ignored. Raises BadRecord."""
+    """Read an object that ``show_json`` wrote. Topic and offset are ignored. Raises BadInputRecord."""
     if b"\0" in line:
-        raise BadRecord("the text has zero bytes, as UTF-16 does.", hint="Save it as UTF-8.")
+        raise BadInputRecord("the text has zero bytes, as UTF-16 does.", hint="Save it as UTF-8.")
     try:
         line.decode()  # the parser does not look into the text that it passes on
         fields = _FIELDS.decode(line)
@@ -48,13 +48,13 @@ def parse_json_record(line: bytes) -> TextRecord:
             timestamp_ms=None if fields.timestamp is None else _read_timestamp(fields.timestamp),
         )
     except UnicodeDecodeError as error:
-        raise BadRecord(f"{_quote(line)} is not UTF-8.", hint="Save the text as UTF-8.") from error
+        raise BadInputRecord(f"{_quote(line)} is not UTF-8.", hint="Save the text as UTF-8.") from error
     except msgspec.ValidationError as error:  # JSON, but no record
-        raise BadRecord(f"{_quote(line)} is not a record: {plain_words(error)}.", hint=HINT) from error
+        raise BadInputRecord(f"{_quote(line)} is not a record: {plain_words(error)}.", hint=HINT) from error
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadRecord(f"{_quote(line)} is not JSON: {_why_not_json(line, error)}.", hint=ONE_LINE) from error
+        raise BadInputRecord(f"{_quote(line)} is not JSON: {_why_not_json(line, error)}.", hint=ONE_LINE) from error
     except ValueError as error:
-        raise BadRecord(f"{error}.") from error
+        raise BadInputRecord(f"{error}.") from error
 
 
 def _why_not_json(line: bytes, error: Exception) -> str:
@@ -84,7 +84,7 @@ def _read_bytes(raw: bytes, field: str) -> bytes | None:
             try:
                 return decode_base64(text)
             except ValueError as error:
-                raise BadRecord(f"{field}: {error}.") from error
+                raise BadInputRecord(f"{field}: {error}.") from error
     return on_one_line(raw)
 
 
@@ -95,7 +95,7 @@ def _read_headers(raw: bytes) -> Headers:
     try:
         pairs = _PAIRS.decode(raw) if raw[:1] == b"[" else _OBJECT.decode(raw).items()
     except msgspec.ValidationError as error:
-        raise BadRecord("the field headers is neither an object nor a list of pairs.") from error
+        raise BadInputRecord("the field headers is neither an object nor a list of pairs.") from error
     return tuple([(name, _read_bytes(bytes(content), "headers")) for name, content in pairs])
 
 
@@ -104,7 +104,7 @@ def _read_timestamp(given: object) -> int:
         return to_timestamp_ms(given)
     except ValueError as error:
         shown = msgspec.json.encode(given).decode()[:QUOTED]
-        raise BadRecord(f"timestamp is {shown}, {error}.") from error
+        raise BadInputRecord(f"timestamp is {shown}, {error}.") from error
 
 
 def _quote(line: bytes) -> str:

@@ -3,31 +3,31 @@
 from typing import NamedTuple
 
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.share_starts import EARLIEST, LATEST
+from ottla.protocol.offsets import EARLIEST, LATEST
 
 from ..problems import UsageProblem
 
 
-class Moment(NamedTuple):
+class TimestampPosition(NamedTuple):
     """A position in a log, given as a time in milliseconds since 1970."""
 
     timestamp_ms: int
 
 
-class Last(NamedTuple):
+class LastPosition(NamedTuple):
     """A position in a topic, given as a number of records before its end, in all partitions together."""
 
     records: int
 
 
-Start = str | int | Moment | Last
+StartPosition = str | int | TimestampPosition | LastPosition
 
 
-def parse_start(text: str) -> Start:
+def parse_start(text: str) -> StartPosition:
     """Convert the value of ``--from``: what ``parse_place`` accepts, or ``-N`` for the last N records."""
     count = text.removeprefix("-")
     if count != text and count.isascii() and count.isdigit() and int(count) > 0:
-        return Last(int(count))
+        return LastPosition(int(count))
     try:
         return parse_place(text, "--from")
     except UsageProblem as problem:
@@ -36,7 +36,7 @@ def parse_start(text: str) -> Start:
         raise UsageProblem(f"--from {text!r} is not start, end, an offset, -N or @TIME") from problem
 
 
-def parse_place(text: str, flag: str) -> str | int | Moment:
+def parse_place(text: str, flag: str) -> str | int | TimestampPosition:
     """Convert ``start``, ``end``, an offset or ``@TIME`` to the SDK's form. ``flag`` is named in the UsageProblem.
 
     Kafka's words for the ends work, too: see ``with_plain_end``.
@@ -52,6 +52,6 @@ def parse_place(text: str, flag: str) -> str | int | Moment:
     if not text.startswith("@"):
         raise UsageProblem(f"{flag} {text!r} is not start, end, an offset or @TIME")
     try:
-        return Moment(parse_time(text, SystemClock().now_ms()))
+        return TimestampPosition(parse_time(text, SystemClock().now_ms()))
     except ValueError as error:
         raise UsageProblem(f"{flag}: {error}") from error

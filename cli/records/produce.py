@@ -14,10 +14,10 @@ from ..output import talk
 from ..problems import UsageProblem
 from ..progress import Bar, progress
 from ..sdk import with_client
-from .input_records import FileReader, FilledLineReader, JsonReader, LineReader, Reader
+from .input_records import FileReader, FilledLineReader, JsonReader, LineReader, RecordParser
 from .record_text import line_parser, parse_header
 from .schema_records import SchemaReader
-from .sending import Input, Sending, SendingTogether
+from .sending import InputSender, ProduceInput, TransactionalInputSender
 from .standard_input import STANDARD_INPUT, check_file, is_utf16, name_of, open_inputs
 
 if TYPE_CHECKING:
@@ -55,7 +55,9 @@ def produce(servers: str, options: ProduceOptions) -> None:
     fixed = tuple(parse_header(header) for header in options.headers)
     writer = _newest_writer(servers, options.topic) if options.by_schema else None
     with open_inputs(options.files) as descriptors:
-        inputs = [Input(descriptor, _reader_for(options, name_of(descriptor), writer)) for descriptor in descriptors]
+        inputs = [
+            ProduceInput(descriptor, _reader_for(options, name_of(descriptor), writer)) for descriptor in descriptors
+        ]
         if options.as_json or options.by_schema or (not options.files and is_utf16(STANDARD_INPUT)):
             for each in inputs:
                 check_file(each.descriptor, each.make_reader())
@@ -80,16 +82,16 @@ async def _send(
     options: ProduceOptions,
     fixed: tuple[tuple[str, bytes], ...],
     bar: Bar,
-    inputs: Sequence[Input],
-) -> Sending | SendingTogether:
+    inputs: Sequence[ProduceInput],
+) -> InputSender | TransactionalInputSender:
     if options.transaction is None:
         async with client.producer(acks=options.acks, compression=options.compression) as producer:
-            sending = Sending(producer, options, fixed, client.cluster.clock, bar)
+            sending = InputSender(producer, options, fixed, client.cluster.clock, bar)
             await sending.send_all(inputs)
             return sending
     timeout_s = await _longest_transaction_s(client)  # it is open until the input ends
     made = client.transaction(options.transaction, timeout_s=timeout_s, compression=options.compression)
-    together = SendingTogether(made, options, fixed, client.cluster.clock, bar)
+    together = TransactionalInputSender(made, options, fixed, client.cluster.clock, bar)
     await together.send_all(inputs)
     return together
 
@@ -127,9 +129,9 @@ def _check(options: ProduceOptions) -> None:
         )
 
 
-def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None") -> Callable[[], Reader]:
+def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None") -> Callable[[], RecordParser]:
     """Return the function that makes a reader of an input. Raises UsageProblem."""
-    make: Callable[[], Reader]
+    make: Callable[[], RecordParser]
     if options.files:
         make = partial(FileReader, name)
     elif options.as_json:

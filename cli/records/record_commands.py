@@ -12,7 +12,7 @@ from ..problems import UsageProblem
 SENT_AT_BYTES = 8
 
 
-class Acks(StrEnum):
+class AcksChoice(StrEnum):
     """The replicas that must have a record before it is acknowledged: Kafka's ``acks``."""
 
     all = "all"
@@ -27,7 +27,7 @@ class Isolation(StrEnum):
     read_uncommitted = "read_uncommitted"
 
 
-class Codec(StrEnum):
+class CompressionChoice(StrEnum):
     """The compression of record batches."""
 
     none = "none"
@@ -38,10 +38,10 @@ class Codec(StrEnum):
 
 
 AcksOption = Annotated[
-    Acks,
+    AcksChoice,
     typer.Option("--acks", help="Wait until all in-sync replicas have a record, only the leader (1), or none (0)."),
 ]
-CodecOption = Annotated[Codec, typer.Option("--compression", help="Compression of the batches.")]
+CodecOption = Annotated[CompressionChoice, typer.Option("--compression", help="Compression of the batches.")]
 
 
 def produce_command(
@@ -57,8 +57,8 @@ def produce_command(
         int | None,
         typer.Option("-p", "--partition", min=0, help="Partition for all records. By default the key decides."),
     ] = None,
-    acks: AcksOption = Acks.all,
-    compression: CodecOption = Codec.none,
+    acks: AcksOption = AcksChoice.all,
+    compression: CodecOption = CompressionChoice.none,
     as_json: Annotated[
         bool,
         typer.Option(
@@ -205,10 +205,10 @@ def _bench_produce(
         int, typer.Option(parser=size_in_bytes, help="Size of a record's value in bytes, or 10KiB.")
     ] = 1000,
     count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 1_000_000,
-    acks: AcksOption = Acks.all,
+    acks: AcksOption = AcksChoice.all,
     batch_size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a batch in bytes, or 1MiB.")] = 64
     << 10,
-    compression: CodecOption = Codec.none,
+    compression: CodecOption = CompressionChoice.none,
     in_flight: Annotated[int, typer.Option(min=1, max=5, help="Unanswered requests per node, at most.")] = 5,
     rate: Annotated[
         float | None, typer.Option(min=0.001, metavar="N", help="Send N records a second. Default: no limit")
@@ -242,7 +242,7 @@ def _bench_end_to_end(
     size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a record's value, from 8 bytes on.")] = 100,
     count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 5_000,
     rate: Annotated[float, typer.Option(min=0.001, metavar="N", help="Send N records a second.")] = 1_000,
-    acks: AcksOption = Acks.all,
+    acks: AcksOption = AcksChoice.all,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:

@@ -27,7 +27,7 @@ class TextRecord(NamedTuple):
     timestamp_ms: int | None = None
 
 
-class BadRecord(OttlaError):
+class BadInputRecord(OttlaError):
     """A part of the input cannot be read as a record."""
 
     code = "OTTLA-BAD-RECORD"

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 from ottla.client.errors import OttlaError
 
-from .input_records import BadPart, InputRecord, Reader, kept
-from .record_text import BadRecord
+from .input_records import BadPart, InputRecord, RecordParser, kept
+from .record_text import BadInputRecord
 
 if TYPE_CHECKING:
     from ottla.client.schemas.from_json import JsonWriter
@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 class SchemaReader:
     """Reads what another reader reads, whose values are JSON, and gives them the form of their schema."""
 
-    def __init__(self, reader: Reader, writer: "JsonWriter") -> None:
+    def __init__(self, reader: RecordParser, writer: "JsonWriter") -> None:
         self._reader = reader
         self._writer = writer
         self.place = reader.place
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
-        """See Reader. Raises BadRecord for the first value that does not fit."""
+        """See RecordParser. Raises BadInputRecord for the first value that does not fit."""
         return self._read(lambda: self._reader.receive(chunk))
 
     def end(self) -> list[InputRecord]:
-        """See Reader."""
+        """See RecordParser."""
         return self._read(self._reader.end)
 
     def _read(self, read: Callable[[], list[InputRecord]]) -> list[InputRecord]:
@@ -44,4 +44,4 @@ class SchemaReader:
             try:
                 yield given._replace(record=given.record._replace(value=self._writer.encode(value)))
             except OttlaError as error:
-                raise BadRecord(f"{self.place(given.line)}: {error.args[0]}") from error
+                raise BadInputRecord(f"{self.place(given.line)}: {error.args[0]}") from error

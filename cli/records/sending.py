@@ -11,7 +11,7 @@ from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge
 
 from ..output import talk
 from ..progress import Bar
-from .input_records import BadPart, InputRecord, Reader
+from .input_records import BadPart, InputRecord, RecordParser
 from .record_text import TextRecord, merge_headers, typed_bytes
 from .standard_input import read_chunks
 
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 PROGRESS_S = 0.2
 
 
-class Input(NamedTuple):
+class ProduceInput(NamedTuple):
     """An input, and the function that makes its reader."""
 
     descriptor: int
-    make_reader: Callable[[], Reader]
+    make_reader: Callable[[], RecordParser]
 
 
-_Sent = tuple["RecordFuture", Reader, InputRecord]
+_Sent = tuple["RecordFuture", RecordParser, InputRecord]
 """A record that waits for its acknowledgement, with its reader. A plain tuple is the fastest."""
 
 
@@ -69,14 +69,14 @@ class _Sender:
         self.stored_bytes = 0
         self.oldest_ms: int | None = None  # of the timestamps in the input
 
-    async def _send_input(self, descriptor: int, reader: Reader) -> None:
+    async def _send_input(self, descriptor: int, reader: RecordParser) -> None:
         async for chunk in read_chunks(descriptor):
             await self._send_part(partial(reader.receive, chunk), reader)
             self._read += len(chunk)
             self._settle()
         await self._send_part(reader.end, reader)
 
-    async def _send_part(self, read: Callable[[], list[InputRecord]], reader: Reader) -> None:
+    async def _send_part(self, read: Callable[[], list[InputRecord]], reader: RecordParser) -> None:
         """Send a part of the input. If a record is bad, those before it are sent only if parts before were."""
         try:
             records = read()
@@ -87,7 +87,7 @@ class _Sender:
             raise
         await self._send(records, reader)
 
-    async def _send(self, records: Sequence[InputRecord], reader: Reader) -> None:
+    async def _send(self, records: Sequence[InputRecord], reader: RecordParser) -> None:
         """Send records. Waits only while the producer's buffer is full."""
         for given in records:
             while True:
@@ -149,7 +149,7 @@ class _Sender:
         return f"{self.stored:,} {records} in {seconds:.1f} s ({rate:,.0f}/s, {megabytes:.1f} MB/s)"
 
 
-class Sending(_Sender):
+class InputSender(_Sender):
     """Sends the records of the input, and counts those that are acknowledged."""
 
     def __init__(
@@ -163,7 +163,7 @@ class Sending(_Sender):
         super().__init__(producer, options, fixed, clock, bar)
         self._producer = producer
 
-    async def send_all(self, inputs: Sequence[Input]) -> None:
+    async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
         """Send every record of the inputs, and print a summary, also after an error."""
         try:
             for one in inputs:
@@ -177,7 +177,7 @@ class Sending(_Sender):
             talk(self._summary())
 
 
-class SendingTogether(_Sender):
+class TransactionalInputSender(_Sender):
     """Sends the records of the input in one transaction, and counts them once it is committed."""
 
     sends_parts = False
@@ -193,7 +193,7 @@ class SendingTogether(_Sender):
         super().__init__(transaction, options, fixed, clock, bar)
         self._transaction = transaction
 
-    async def send_all(self, inputs: Sequence[Input]) -> None:
+    async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
         """Send every record and commit, then print a summary. After any error, nothing counts."""
         try:
             async with self._transaction:

@@ -14,7 +14,7 @@ CHUNK_BYTES = 1 << 16
 STANDARD_INPUT = 0
 
 
-class Reader(Protocol):
+class ChunkParser(Protocol):
     """Reads records from chunks of an input."""
 
     def receive(self, chunk: bytes) -> object:
@@ -74,7 +74,7 @@ def open_inputs(files: Sequence[str]) -> Iterator[list[int]]:
         yield descriptors
 
 
-def check_file(descriptor: int, reader: Reader) -> None:
+def check_file(descriptor: int, reader: ChunkParser) -> None:
     """Read a file to its end and go back, so that nothing of it is sent if a line is wrong. Raises BadRecord.
 
     A pipe or terminal can be read only once, and is left alone.

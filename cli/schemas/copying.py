@@ -14,14 +14,14 @@ from ..output import talk
 from ..problems import UsageProblem
 from ..sdk import validating, with_client
 from . import other_registry
-from .other_registry import Registry
+from .other_registry import RegistryContent
 
 PAGE = 1_000
 REPAIRED = (
     " The registry was in mode IMPORT, in which an interrupted copy leaves it. It is in mode READWRITE now, so that "
     "programs can register schemas again."
 )
-Place = tuple[str, int]
+SubjectVersion = tuple[str, int]
 
 
 def copy(servers: str, url: str, *, dry_run: bool) -> None:
@@ -36,7 +36,7 @@ def copy(servers: str, url: str, *, dry_run: bool) -> None:
     talk(with_client(servers, run))
 
 
-async def _take_over(cluster: Cluster, theirs: Registry, *, dry_run: bool) -> str:
+async def _take_over(cluster: Cluster, theirs: RegistryContent, *, dry_run: bool) -> str:
     ours = await _ours(cluster)
     versions = list(_in_order({(each["subject"], each["version"]): each for each in theirs.versions}))
     missing = [
@@ -67,7 +67,9 @@ async def _take_over(cluster: Cluster, theirs: Registry, *, dry_run: bool) -> st
     return f"Copied {count}. The others were here already.{REPAIRED if was_interrupted else ''}"
 
 
-async def _validate(cluster: Cluster, theirs: Registry, missing: list[dict[str, Any]], outdated: list[Place]) -> None:
+async def _validate(
+    cluster: Cluster, theirs: RegistryContent, missing: list[dict[str, Any]], outdated: list[SubjectVersion]
+) -> None:
     """Raise the error with which the registry would refuse the copy.
 
     A schema that refers to another missing one cannot be checked before that is copied.
@@ -84,7 +86,7 @@ async def _validate(cluster: Cluster, theirs: Registry, missing: list[dict[str, 
         await _set(cluster, subject, settings, validate_only=True)
 
 
-async def _check_modes(cluster: Cluster, missing: list[dict[str, Any]], outdated: list[Place]) -> None:
+async def _check_modes(cluster: Cluster, missing: list[dict[str, Any]], outdated: list[SubjectVersion]) -> None:
     """Raise OttlaError if the mode of a subject or its context prevents the copy, which sets only the global mode."""
     imported = {version["subject"] for version in missing}
     for subject in sorted(imported | {subject for subject, _ in outdated}):
@@ -107,14 +109,14 @@ async def _own_mode(cluster: Cluster, subject: str) -> tuple[str, str]:
     return "", "IMPORT"
 
 
-def _references(version: dict[str, Any]) -> list[Place]:
+def _references(version: dict[str, Any]) -> list[SubjectVersion]:
     context = context_of(version["subject"])
     return [(in_context(context, each["subject"]), each["version"]) for each in version.get("references") or ()]
 
 
-async def _ours(cluster: Cluster) -> dict[Place, tuple[int, bool]]:
+async def _ours(cluster: Cluster) -> dict[SubjectVersion, tuple[int, bool]]:
     """Return the id of each version here, and whether it is deleted."""
-    found: dict[Place, tuple[int, bool]] = {}
+    found: dict[SubjectVersion, tuple[int, bool]] = {}
     while True:
         query = {"deleted": "true", "offset": str(len(found)), "limit": str(PAGE)}
         page: list[dict[str, Any]] = await ask_registry(cluster, "GET", "schemas", query=query)
@@ -123,11 +125,11 @@ async def _ours(cluster: Cluster) -> dict[Place, tuple[int, bool]]:
             return found
 
 
-def _in_order(versions: dict[Place, dict[str, Any]]) -> Iterator[tuple[Place, dict[str, Any]]]:
+def _in_order(versions: dict[SubjectVersion, dict[str, Any]]) -> Iterator[tuple[SubjectVersion, dict[str, Any]]]:
     """Yield all versions, each after those that it refers to."""
-    done: set[Place] = set()
+    done: set[SubjectVersion] = set()
     pending = sorted(versions, key=lambda place: (versions[place]["id"], place), reverse=True)
-    opened: set[Place] = set()
+    opened: set[SubjectVersion] = set()
     while pending:
         place = pending[-1]
         needed = _references(versions[place])

@@ -16,7 +16,7 @@ AT_ONCE = 8
 TIMEOUT_S = 30.0
 
 
-class Registry(NamedTuple):
+class RegistryContent(NamedTuple):
     """A registry's content: documents of all versions, and settings by subject. The empty subject stands for all."""
 
     versions: list[dict[str, Any]]
@@ -24,7 +24,7 @@ class Registry(NamedTuple):
     settings: dict[str, dict[str, Any]]
 
 
-async def read(url: str) -> Registry:
+async def read(url: str) -> RegistryContent:
     """Return what the registry at an address has. Raises ConnectFailed or SchemaRefused.
 
     The address may have a user and a password, which no error repeats.
@@ -50,14 +50,14 @@ class _Other:
         self._session = session
         self._url = url
 
-    async def read(self) -> Registry:
+    async def read(self) -> RegistryContent:
         subjects = await self._get("subjects", deleted=True) or []
         found = [each for subject in await self._all(map(self._subject, subjects)) for each in subject]
         settings = await self._all(self._get("config", subject) for subject in subjects)
         own = {subject: each for subject, each in zip(subjects, settings, strict=True) if each is not None}
         own[""] = await self._get("config") or {}
         deleted = {(each["subject"], each["version"]) for each, is_deleted in found if is_deleted}
-        return Registry([each for each, _ in found], deleted, own)
+        return RegistryContent([each for each, _ in found], deleted, own)
 
     async def _subject(self, subject: str) -> list[tuple[dict[str, Any], bool]]:
         """Return all versions of a subject, and whether each is deleted."""

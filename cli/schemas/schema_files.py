@@ -10,9 +10,9 @@ from ottla.client.errors import ConfigError
 from ottla.protocol.text_files import read_text
 from ottla.schemas.aside import do_here_or_aside
 from ottla.schemas.formats import KINDS
-from ottla.schemas.jobs import Compare, Known, Store
-from ottla.schemas.levels import Verdict
-from ottla.schemas.model import SchemaInvalid, Stored, Text
+from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
+from ottla.schemas.levels import CompatibilityResult
+from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
 
 from ..problems import UsageProblem
 
@@ -20,7 +20,7 @@ _ENDINGS = {".json": "JSON", ".proto": "PROTOBUF"}
 _CLASS = re.compile(r"(\w+(?:\.\w+)*):(\w+)")
 
 
-def read(file: Path, kind: str) -> Known:
+def read(file: Path, kind: str) -> RegisteredSchema:
     """Return the schema in a file, or of a class such as ``shop.models:Order``. Raises UsageProblem.
 
     Without ``kind``, the file's name says what it is, and a class becomes Avro.
@@ -38,10 +38,10 @@ def read(file: Path, kind: str) -> Known:
     found = kind.upper() or _ENDINGS.get(file.suffix.lower(), "AVRO")
     if found not in KINDS:
         raise UsageProblem(f"{kind} is no type of schemas", hint=f"Use {', '.join(KINDS[:-1])} or {KINDS[-1]}.")
-    return Known(found, Text(text))
+    return RegisteredSchema(found, SchemaText(text))
 
 
-def _of_class(module: str, name: str, kind: str) -> Known:
+def _of_class(module: str, name: str, kind: str) -> RegisteredSchema:
     """Import a class as Python would in this directory, and return its schema."""
     sys.path.insert(0, "")
     try:
@@ -66,14 +66,14 @@ def _of_class(module: str, name: str, kind: str) -> Known:
             form = AvroFormat(found, "")
     except ConfigError as error:
         raise UsageProblem(str(error)) from error
-    return Known(form.kind, Text(form.schema))
+    return RegisteredSchema(form.kind, SchemaText(form.schema))
 
 
-def check(file: Path, schema: Known) -> None:
+def check(file: Path, schema: RegisteredSchema) -> None:
     """Raise UsageProblem unless the schema is valid without any others."""
     try:
-        do_here_or_aside(Store(schema), Stored)
-    except SchemaInvalid as error:
+        do_here_or_aside(Normalize(schema), StoredSchema)
+    except InvalidSchema as error:
         hint = "If it is a schema of another type, add --type."
         raise UsageProblem(f"{file} has no valid schema: {error}", hint=hint) from error
 
@@ -84,5 +84,5 @@ def breaks(old: Path, new: Path, kind: str) -> list[str]:
     for file, schema in zip((old, new), schemas, strict=True):
         check(file, schema)
     job = Compare("BACKWARD", False, schemas[1], ((1, schemas[0]),))
-    found: list[Verdict] = do_here_or_aside(job, list[Verdict])
+    found: list[CompatibilityResult] = do_here_or_aside(job, list[CompatibilityResult])
     return [str(each) for verdict in found for each in verdict.breaks]

@@ -12,7 +12,7 @@ import typer
 
 from ottla.client.administration.schemas import SchemaIncompatible, SchemaRefused, ask_registry
 from ottla.client.client import Client
-from ottla.schemas.jobs import Known
+from ottla.schemas.jobs import RegisteredSchema
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows, talk
@@ -105,7 +105,7 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
     talk(f"{subject} has this schema as version {found['version']}, with the id {found['id']}.")
 
 
-def _body(schema: Known, references: Sequence[str]) -> dict[str, Any]:
+def _body(schema: RegisteredSchema, references: Sequence[str]) -> dict[str, Any]:
     return {
         "schema": schema.text.schema,
         "schemaType": schema.kind,

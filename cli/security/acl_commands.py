@@ -49,7 +49,9 @@ def acl_app() -> typer.Typer:
         help="Remove entries, named as for grant. With WHO alone: all entries for that user.",
         epilog=examples("ottla acl revoke billing consume orders -g billing", "ottla acl revoke billing"),
     )(_revoke)
-    app.command("ls", help="List the entries.", epilog=examples("ottla acl ls", "ottla acl ls --for billing"))(_ls)
+    app.command("ls", help="List the entries.", epilog=examples("ottla acl ls", "ottla acl ls --for billing"))(
+        _list_acls
+    )
     app.command(
         "test",
         help="Show whether a user may do something, and by which entry. The exit code is 1 if not.",
@@ -94,7 +96,7 @@ def _revoke(
         revoke(servers, who, Permissions(operations, resources or (), groups or (), host, deny), output)
 
 
-def _ls(
+def _list_acls(
     who: Annotated[str | None, typer.Option("--for", metavar="WHO", help="Only entries that name this user.")] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,

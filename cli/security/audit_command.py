@@ -8,7 +8,7 @@ import typer
 from ..options import DEFAULT_SERVERS, Servers
 
 
-class Shape(StrEnum):
+class AuditFormat(StrEnum):
     """The output formats of `ottla audit`."""
 
     text = "text"
@@ -23,10 +23,12 @@ def audit_command(
     start: Annotated[
         str, typer.Option("--from", metavar="start|end|-N|@TIME", help="First line, as for `ottla consume`.")
     ] = "start",
-    shape: Annotated[Shape, typer.Option("-o", "--output", help="A line of text, or a JSON object.")] = Shape.text,
+    shape: Annotated[
+        AuditFormat, typer.Option("-o", "--output", help="A line of text, or a JSON object.")
+    ] = AuditFormat.text,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla audit`: print the audit log."""
     from .audit import show_audit
 
-    show_audit(servers, start, limit, follow=follow, as_json=shape is Shape.json)
+    show_audit(servers, start, limit, follow=follow, as_json=shape is AuditFormat.json)

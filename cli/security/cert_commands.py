@@ -24,7 +24,9 @@ def cert_app() -> typer.Typer:
         help="Make a certificate with which a client logs in. It needs the cluster's secret.",
         epilog=examples("ottla cert client billing --secret-file cluster.key"),
     )(_client)
-    app.command("show", help="Show the certificate of each node.", epilog=examples("ottla cert show"))(_show)
+    app.command("show", help="Show the certificate of each node.", epilog=examples("ottla cert show"))(
+        _show_certificates
+    )
     return app
 
 
@@ -49,7 +51,7 @@ def _client(
     print_client_certificate(user, secret_file, expires)
 
 
-def _show(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+def _show_certificates(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
     from .certificates import show_certificates
 
     show_certificates(servers, output)

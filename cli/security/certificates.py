@@ -17,7 +17,7 @@ from ..sdk import describe_cluster, with_client
 if TYPE_CHECKING:
     from ottla.broker.tls.authority import Authority
     from ottla.protocol.addresses import Address
-    from ottla.protocol.records import TlsDescription
+    from ottla.protocol.nodes import TlsDescription
 
 TIMEOUT_S = 10.0
 _CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
@@ -26,7 +26,7 @@ NAME_MAX = 64
 COLUMNS = ("node", "expires", "names", "fingerprint", "problem")
 
 
-class Shown(NamedTuple):
+class PresentedCertificates(NamedTuple):
     """The certificates that a node shows to a new client. ``ca`` is None if machines trust its CA already."""
 
     ca: str | None
@@ -42,15 +42,15 @@ def fingerprints(pem: str) -> dict[str, str]:
     return found
 
 
-def shown_by(address: "Address") -> Shown:
+def shown_by(address: "Address") -> PresentedCertificates:
     """Ask a node for its CA, by TLS if it answers that. Nobody has verified the answer. Raises OttlaError."""
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     private = http.client.HTTPSConnection(*address, timeout=TIMEOUT_S, context=unverified)
     try:
-        return Shown(_get_ca(private), True)
+        return PresentedCertificates(_get_ca(private), True)
     except ssl.SSLError:
-        return Shown(None, False)
+        return PresentedCertificates(None, False)
     except _WrongPort as wrong:
         raise ConnectFailed([(str(address), str(wrong))]) from wrong
     except (OSError, http.client.HTTPException) as error:

@@ -7,7 +7,7 @@ import typer
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, examples
 from ..output import Output
 
-User = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' is each other one.")]
+QuotaUser = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' is each other one.")]
 Client = Annotated[
     str | None, typer.Option("--client", metavar="ID", help="For this client id; '*' is each other one.")
 ]
@@ -33,35 +33,35 @@ def quota_app() -> typer.Typer:
         help="Remove limits. Default: all",
         epilog=examples("ottla quota unset --user ci produce", "ottla quota unset --user ci"),
     )(_unset)
-    app.command("ls", help="List all quotas.", epilog=examples("ottla quota ls"))(_ls)
+    app.command("ls", help="List all quotas.", epilog=examples("ottla quota ls"))(_list_quotas)
     return app
 
 
 def _set(
     limits: Annotated[list[str], typer.Argument(metavar="NAME=LIMIT...", help="Such as produce=10MB.")],
-    user: User = None,
+    user: QuotaUser = None,
     client: Client = None,
     ip: Ip = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
-    from .quotas import Entity, set_quota
+    from .quotas import QuotaTarget, set_quota
 
-    set_quota(servers, Entity(user, client, ip), limits)
+    set_quota(servers, QuotaTarget(user, client, ip), limits)
 
 
 def _unset(
     names: Annotated[list[str] | None, typer.Argument(metavar="NAME...", help="Such as produce.")] = None,
-    user: User = None,
+    user: QuotaUser = None,
     client: Client = None,
     ip: Ip = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
-    from .quotas import Entity, unset
+    from .quotas import QuotaTarget, unset
 
-    unset(servers, Entity(user, client, ip), names or ())
+    unset(servers, QuotaTarget(user, client, ip), names or ())
 
 
-def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+def _list_quotas(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
     from .quotas import list_quotas
 
     list_quotas(servers, output)

@@ -17,7 +17,7 @@ COLUMNS = ("user", "client", "ip", "produce", "consume", "requests", "mutations"
 _IN_BYTES = ("produce", "consume")
 
 
-class Entity(NamedTuple):
+class QuotaTarget(NamedTuple):
     """For whom a quota is: a user, a client id, both, or an IP address."""
 
     user: str | None
@@ -25,7 +25,7 @@ class Entity(NamedTuple):
     ip: str | None
 
 
-def set_quota(servers: str, entity: Entity, pairs: Sequence[str]) -> None:
+def set_quota(servers: str, entity: QuotaTarget, pairs: Sequence[str]) -> None:
     """Set limits, such as ``produce=10MB``. Raises UsageProblem, ConfigError."""
     limits = {}
     for pair in pairs:
@@ -49,7 +49,7 @@ def _limit(name: str, value: str) -> float:
         raise UsageProblem(f"{name} is {value!r}", hint=f"For example: {name}={example}") from error
 
 
-def unset(servers: str, entity: Entity, names: Sequence[str]) -> None:
+def unset(servers: str, entity: QuotaTarget, names: Sequence[str]) -> None:
     """Remove limits, or all of them if none is named. Raises ConfigError, and NotFound if none of them is set."""
     from ottla.client.administration.quotas import NAMES
 

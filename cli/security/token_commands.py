@@ -18,13 +18,13 @@ def token_app() -> typer.Typer:
     )
     app.command(
         "add", help="Make a token for a user, and print it.", epilog=examples("ottla token add ci --expires 90d")
-    )(_add)
-    app.command("ls", help="List all tokens.", epilog=examples("ottla token ls"))(_ls)
-    app.command("rm", help="Remove a token.", epilog=examples("ottla token rm 59c79edb6661"))(_rm)
+    )(_add_token)
+    app.command("ls", help="List all tokens.", epilog=examples("ottla token ls"))(_list_tokens)
+    app.command("rm", help="Remove a token.", epilog=examples("ottla token rm 59c79edb6661"))(_remove_token)
     return app
 
 
-def _add(
+def _add_token(
     name: Annotated[str, typer.Argument(metavar="USER", help="Programs log in as this user.")],
     expires: Annotated[
         float,
@@ -43,13 +43,13 @@ def _add(
     add(servers, name, expires)
 
 
-def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+def _list_tokens(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
     from .tokens import list_tokens
 
     list_tokens(servers, output)
 
 
-def _rm(
+def _remove_token(
     token: Annotated[str, typer.Argument(metavar="ID", help="The token's id, as in `ottla token ls`.")],
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:

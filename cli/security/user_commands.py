@@ -31,15 +31,15 @@ def user_app() -> typer.Typer:
         "add",
         help="Add a user. The command asks for the password, unless it is in a file or made.",
         epilog=examples("ottla user add billing", "ottla user add admin --super --generate"),
-    )(_add)
+    )(_add_user)
     app.command("passwd", help="Change a user's password.", epilog=examples("ottla user passwd billing"))(_passwd)
-    app.command("ls", help="List all users.", epilog=examples("ottla user ls"))(_ls)
-    app.command("show", help="Show a user and its permissions.", epilog=examples("ottla user show billing"))(_show)
-    app.command("rm", help="Remove a user.", epilog=examples("ottla user rm billing"))(_rm)
+    app.command("ls", help="List all users.", epilog=examples("ottla user ls"))(_list_users)
+    app.command("show", help="Show a user and its permissions.", epilog=examples("ottla user show billing"))(_show_user)
+    app.command("rm", help="Remove a user.", epilog=examples("ottla user rm billing"))(_remove_user)
     return app
 
 
-def _add(
+def _add_user(
     name: User,
     is_super: Annotated[bool, typer.Option("--super", help="The user may do everything.")] = False,
     password_file: PasswordFile = None,
@@ -69,19 +69,19 @@ def _passwd(
     )
 
 
-def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+def _list_users(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
     from .users import list_users
 
     list_users(servers, output)
 
 
-def _show(name: User, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+def _show_user(name: User, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
     from .users import show
 
     show(servers, name, output)
 
 
-def _rm(name: User, yes: Yes = False, servers: Servers = DEFAULT_SERVERS) -> None:
+def _remove_user(name: User, yes: Yes = False, servers: Servers = DEFAULT_SERVERS) -> None:
     from .users import remove
 
     remove(servers, name, yes=yes)

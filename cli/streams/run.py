@@ -8,7 +8,7 @@ import sys
 
 from ottla.client.cluster.worker_port import TlsOptions
 from ottla.streams.http_port import parse_address
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 
 from ..output import talk
 from ..problems import EXIT_DONE
@@ -32,7 +32,7 @@ def run(program: str, workers: int, http: str | None, data: str, servers: str, t
     logging.basicConfig(format="%(asctime)s %(message)s", level=logging.INFO)
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
     with advised(servers):
-        run_async(Worker(app, servers, None if http == OFF else http or "", data, tls=tls).run())
+        run_async(ApplicationWorker(app, servers, None if http == OFF else http or "", data, tls=tls).run())
     return EXIT_DONE
 
 

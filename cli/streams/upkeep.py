@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from ottla.streams.upkeep.dead_letters import DeadLetter, retry, waiting_letters
-from ottla.streams.upkeep.plan import REFUSALS, Change, plan as plan_release
+from ottla.streams.upkeep.dead_letters import StepDeadLetter, retry, waiting_letters
+from ottla.streams.upkeep.plan import REFUSALS, PlannedChange, plan as plan_release
 from ottla.streams.upkeep.reset import reset as reset_application
 
 from ..options import confirm
@@ -23,11 +23,11 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
     """Show the dead letters that were not retried, or send them through their steps again. Returns the exit code."""
     app = load_app(program)
 
-    async def look(client: "Client") -> list[DeadLetter]:
+    async def look(client: "Client") -> list[StepDeadLetter]:
         return [letter for letter in await waiting_letters(client, app) if step in (None, letter.step)]
 
     if not again:
-        show_rows([_row(letter) for letter in with_client(servers, look)], COLUMNS, output)
+        show_rows([_dead_letter_row(letter) for letter in with_client(servers, look)], COLUMNS, output)
         return EXIT_DONE
     if step is not None and f"\n{step}\n" not in str(app.graph).replace("  ", ""):
         raise NotFound(f"{app.name} has no step {step}", hint=f"See all steps: ottla streams show {program}")
@@ -36,7 +36,7 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
     return EXIT_FAILED if done.failed else EXIT_DONE
 
 
-def _row(letter: DeadLetter) -> dict[str, object]:
+def _dead_letter_row(letter: StepDeadLetter) -> dict[str, object]:
     topic, partition, offset = letter.record[:3]
     place = f"{topic}:{partition}:{offset}"
     return {"step": letter.step, "record": place, "error": letter.error, "attempts": letter.attempts}
@@ -62,5 +62,5 @@ def plan(program: str, servers: str, output: Output) -> int:
     """Show what a release changes. Returns the exit code, which is not 0 if it cannot run."""
     app = load_app(program)
     changes = with_client(servers, lambda client: plan_release(client, app))
-    show_rows([change._asdict() for change in changes], Change._fields, output)
+    show_rows([change._asdict() for change in changes], PlannedChange._fields, output)
     return EXIT_FAILED if any(change.change in REFUSALS for change in changes) else EXIT_DONE

@@ -5,16 +5,16 @@ from typing import Any
 
 from ottla.log.environment.chance import new_id
 from ottla.log.model import BrokerId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     AlterConfigsRequest,
     ConfigEntry,
     ConfigOp,
     ConfigsAltered,
     DescribeConfigsRequest,
     DescribeConfigsResponse,
-    ErrorResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.records import ErrorResponse
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for

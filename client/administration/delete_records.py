@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.offsets import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsResult,
-    ErrorResponse,
 )
+from ottla.protocol.records import ErrorResponse
 
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
@@ -21,7 +21,7 @@ from ..errors import OttlaError, error_for
 ANSWER_SLACK_S = 5.0
 """How long to wait for the response after the broker's own timeout for its followers."""
 
-Answers = dict[int, DeleteRecordsResult | OttlaError]
+DeletionResults = dict[int, DeleteRecordsResult | OttlaError]
 
 
 async def delete_records(
@@ -31,14 +31,14 @@ async def delete_records(
     *,
     timeout_s: float,
     validate_only: bool = False,
-) -> Answers:
+) -> DeletionResults:
     """Delete the records below these offsets; None means up to the end.
 
     Returns, by partition, the new log start offset, or an error after which the outcome is unknown. Repeating the call
     is harmless.
     """
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> Answers:
+    async def ask(broker: BrokerId, numbers: list[int]) -> DeletionResults:
         targets = tuple(DeleteRecordsPartition(topic_id, number, offsets[number]) for number in numbers)
         kind = ValidateDeleteRecordsRequest if validate_only else DeleteRecordsRequest
         return await _ask(cluster, broker, kind(int(timeout_s * 1000), targets))
@@ -46,7 +46,7 @@ async def delete_records(
     return await ask_leaders(cluster, topic_id, offsets, ask, timeout_s=timeout_s)
 
 
-async def _ask(cluster: Cluster, broker: BrokerId, request: DeleteRecordsRequest) -> Answers:
+async def _ask(cluster: Cluster, broker: BrokerId, request: DeleteRecordsRequest) -> DeletionResults:
     try:
         connection = await cluster.connection(broker, "main")
         timeout_s = request.timeout_ms / 1000 + ANSWER_SLACK_S

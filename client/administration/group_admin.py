@@ -4,26 +4,25 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 
-from ottla.log.model import TopicId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.log.model import TopicId, TopicPartitionKey
+from ottla.protocol.committed_offsets import (
     CommitPartition,
     CommittedPartition,
-    DeleteGroupsRequest,
-    DeleteGroupsResponse,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetPartition,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import DeleteGroupsRequest, DeleteGroupsResponse
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 
 from ..errors import ConfigError, RequestFailed
-from .group_descriptions import OffsetChange, Place
+from .group_descriptions import OffsetChange
 from .group_requests import ask, check_answer, check_group
 from .group_views import GroupViews, no_group
-from .offset_targets import SetTo, Target, changes, check_place, check_to, partitions_of
+from .offset_targets import OffsetTarget, SetTo, changes, check_place, check_to, partitions_of
 from .share_groups import begin_anew, remove_progress, share_progress
 
 T = TypeVar("T")
@@ -74,8 +73,8 @@ class GroupAdmin(GroupViews):
         return tuple(change for change, _ in planned)
 
     async def _targets(
-        self, target: Target, committed: Iterable[Place], topics: str | Iterable[str] | None
-    ) -> dict[Place, Target]:
+        self, target: OffsetTarget, committed: Iterable[TopicPartitionKey], topics: str | Iterable[str] | None
+    ) -> dict[TopicPartitionKey, OffsetTarget]:
         if topics is None:
             return dict.fromkeys(committed, target)
         return dict.fromkeys(await partitions_of(self._cluster, _topics(topics)), target)
@@ -102,8 +101,8 @@ class GroupAdmin(GroupViews):
                 await begin_anew(self._cluster, group, changed, validate_only=validate_only)
 
     async def delete_offsets(
-        self, group: str, partitions: str | Iterable[str | Place], *, validate_only: bool = False
-    ) -> dict[Place, int]:
+        self, group: str, partitions: str | Iterable[str | TopicPartitionKey], *, validate_only: bool = False
+    ) -> dict[TopicPartitionKey, int]:
         """Delete a group's committed offsets for topics or (topic, partition) pairs. Either all are deleted or none.
 
         The group remains as long as it has other offsets. A share group forgets only whole topics. Returns the deleted
@@ -114,7 +113,7 @@ class GroupAdmin(GroupViews):
         asked = [partitions] if isinstance(partitions, str) else list(partitions)
         progress = await share_progress(self._cluster, group)
         committed = await self._committed(group) if progress is None else progress
-        places: set[Place] = set()
+        places: set[TopicPartitionKey] = set()
         for one in asked:
             places |= {place for place in committed if place[0] == one} if isinstance(one, str) else {check_place(one)}
         found = {place: committed[place] for place in sorted(places) if place in committed}
@@ -127,7 +126,7 @@ class GroupAdmin(GroupViews):
             await self._forget(group, list(found), validate_only=False)
         return dict(found)
 
-    async def _forget(self, group: str, places: Sequence[Place], *, validate_only: bool) -> None:
+    async def _forget(self, group: str, places: Sequence[TopicPartitionKey], *, validate_only: bool) -> None:
         for some in _pieces(places) if places else [()]:
             request = OffsetDeleteRequest(group, tuple(OffsetPartition(*place) for place in some), validate_only)
             response = await ask(self._cluster, group, request, OffsetDeleteResponse)

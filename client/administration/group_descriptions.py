@@ -4,11 +4,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ottla.log.model import BrokerId, Offset
-from ottla.protocol.groups import CONSUMER, ListedGroup
-
-Place = tuple[str, int]
-"""A topic and a partition number."""
+from ottla.log.model import BrokerId, Offset, TopicPartitionKey
+from ottla.protocol.group_admin import ListedGroup
+from ottla.protocol.group_fields import CONSUMER
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +60,7 @@ class GroupMember:
     instance_id: str | None
     client_id: str
     epoch: int | None
-    partitions: tuple[Place, ...] | None
+    partitions: tuple[TopicPartitionKey, ...] | None
     protocol: str = "classic"
     pattern: str | None = None
     host: str | None = None

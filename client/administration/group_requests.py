@@ -4,7 +4,8 @@ import asyncio
 from typing import TypeVar
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import FindCoordinatorRequest, FindCoordinatorResponse, GroupRequest, GroupResponse
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.groups import GroupRequest, GroupResponse
 from ottla.protocol.records import ErrorResponse
 
 from ..cluster.backoff import backoff_s

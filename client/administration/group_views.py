@@ -4,41 +4,30 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from ottla.log.model import BrokerId, Offset
+from ottla.log.model import BrokerId, Offset, TopicPartitionKey
+from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    CONSUMER,
-    SHARE,
-    STREAMS,
+from ottla.protocol.group_admin import (
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
-    FetchedOffset,
     ListedGroup,
     ListGroupsRequest,
     ListGroupsResponse,
-    OffsetFetchRequest,
-    OffsetFetchResponse,
-    StreamsGroupDescribeRequest,
-    StreamsGroupDescribeResponse,
 )
-from ottla.protocol.records import (
-    EARLIEST,
-    LATEST,
-    ErrorResponse,
-    MetadataRequest,
-    MetadataResponse,
-    OffsetResult,
-    TopicMetadata,
-)
+from ottla.protocol.group_fields import CONSUMER, SHARE, STREAMS
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
+from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
+from ottla.protocol.records import ErrorResponse
+from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
 from ottla.protocol.subscriptions import decode_assignment
 
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets
 from ..errors import OttlaError, RequestFailed, TopicNotFound, error_for
-from .group_descriptions import GroupDescription, GroupList, GroupMember, GroupPartition, Place, without_coordinator
+from .group_descriptions import GroupDescription, GroupList, GroupMember, GroupPartition, without_coordinator
 from .group_requests import ask, check_answer
 from .share_groups import describe_share_group
 
@@ -212,18 +201,20 @@ class GroupViews:
         check_answer(response.error, response.message)
         return response
 
-    async def _committed(self, group: str) -> dict[Place, Offset]:
+    async def _committed(self, group: str) -> dict[TopicPartitionKey, Offset]:
         fetched = await self._fetched(group)
         return {
             (found.topic, found.partition): found.offset for found in fetched.partitions if found.offset is not None
         }
 
-    async def _offsets(self, places: Iterable[Place], position: str) -> dict[Place, Offset | None]:
+    async def _offsets(
+        self, places: Iterable[TopicPartitionKey], position: str
+    ) -> dict[TopicPartitionKey, Offset | None]:
         """Return the high watermarks or log starts of these partitions, or None if the leader does not answer."""
         topics: dict[str, list[int]] = {}
         for topic, number in places:
             topics.setdefault(topic, []).append(number)
-        found: dict[Place, Offset | None] = {}
+        found: dict[TopicPartitionKey, Offset | None] = {}
         with suppress(OttlaError):  # the cache may do
             await self._cluster.refresh(topics)  # a cached topic may have been created anew
         for topic, numbers in topics.items():
@@ -238,7 +229,11 @@ class GroupViews:
         return found
 
 
-def _is_behind(committed: Mapping[Place, FetchedOffset], ends: Mapping[Place, Offset | None], place: Place) -> bool:
+def _is_behind(
+    committed: Mapping[TopicPartitionKey, FetchedOffset],
+    ends: Mapping[TopicPartitionKey, Offset | None],
+    place: TopicPartitionKey,
+) -> bool:
     found, end = committed.get(place), ends.get(place)
     return end is not None and (0 if found is None else found.offset or 0) < end
 
@@ -249,7 +244,7 @@ def _lag(committed: Offset | None, start: Offset | None, end: Offset | None) -> 
     return max(0, end - max(committed or 0, start or 0))
 
 
-def _assigned(assignment: bytes, sizes: Mapping[str, int]) -> tuple[Place, ...] | None:
+def _assigned(assignment: bytes, sizes: Mapping[str, int]) -> tuple[TopicPartitionKey, ...] | None:
     """Decode a classic member's assignment, or return None. Only partitions of the topics in ``sizes`` are kept."""
     try:
         assigned = decode_assignment(assignment)

@@ -39,7 +39,7 @@ async def list_hanging(cluster: Cluster) -> HangingTransactionList:
     """Ask all live brokers. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    answers = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
+    answers = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
     found = sorted(
         (each for some, _ in answers for each in some), key=lambda each: (each.topic, each.partition, each.first_offset)
     )
@@ -47,7 +47,7 @@ async def list_hanging(cluster: Cluster) -> HangingTransactionList:
     return HangingTransactionList(tuple(found), problems)
 
 
-async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[HangingTransaction, ...], str]:
+async def _list_hanging(cluster: Cluster, broker: BrokerId) -> tuple[tuple[HangingTransaction, ...], str]:
     """Return the hanging transactions of a broker's partitions, or the reason if it cannot tell."""
     attempt, deadline_s = 0, cluster.clock.monotonic() + LIST_TIMEOUT_S
     while True:

@@ -6,8 +6,10 @@ from typing import TypeVar
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import DIRECTORY_MOVES_LEVEL
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
-from ottla.protocol.records import DescribeNodeRequest, DescribeNodeResponse, Request
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.records import Request
 from ottla.protocol.replicas import (
     PATH_LENGTH_MAX,
     AlterReplicaLogDirsRequest,
@@ -23,11 +25,10 @@ from ..cluster.metadata import Cluster, check_topic_name
 from ..errors import ConfigError, RequestFailed
 from .configs import TIMEOUT_S, refusal
 
-LEVEL = 2
 DESCRIBE_TIMEOUT_S = 5.0
 
 Answer = TypeVar("Answer")
-DirectoryMoves = Mapping[tuple[str, int], str | os.PathLike[str] | None]
+TargetDirectories = Mapping[tuple[str, int], str | os.PathLike[str] | None]
 
 
 async def log_directories(cluster: Cluster, node: BrokerId) -> tuple[LogDirectory, ...]:
@@ -38,16 +39,16 @@ async def log_directories(cluster: Cluster, node: BrokerId) -> tuple[LogDirector
 
 
 async def move_to_directories(
-    cluster: Cluster, node: BrokerId, moves: DirectoryMoves, *, validate_only: bool
+    cluster: Cluster, node: BrokerId, moves: TargetDirectories, *, validate_only: bool
 ) -> tuple[ReplicaDirectoryResult, ...]:
     """Begin or cancel moves within a node. Raises ConfigError, RequestFailed, ConnectionLost."""
     asked = [_checked(topic, partition, directory) for (topic, partition), directory in moves.items()]
     # A node of the first release would end the connection, because it does not know the request.
     described = await _ask(cluster, node, DescribeNodeRequest(), DescribeNodeResponse, DESCRIBE_TIMEOUT_S)
-    if described.cluster_level < LEVEL:
+    if described.cluster_level < DIRECTORY_MOVES_LEVEL:
         raise RequestFailed(
             ErrorCode.UNSUPPORTED_VERSION,
-            f"moves between log directories need a cluster of level {LEVEL}: ottla upgrade finalize",
+            f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: ottla upgrade finalize",
         )
     results: list[ReplicaDirectoryResult] = []
     for first in range(0, len(asked), MAX_REQUEST_PARTITIONS):

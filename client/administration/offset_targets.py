@@ -5,18 +5,18 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from ottla.log.model import Offset, TopicId
+from ottla.log.model import Offset, TopicId, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.records import EARLIEST, LATEST, OffsetResult
+from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets, offsets_for_time
 from ..errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
-from .group_descriptions import OffsetChange, Place
+from .group_descriptions import OffsetChange
 from .times import parse_time
 
-SetTo = str | datetime | timedelta | Mapping[Place, int | str]
+SetTo = str | datetime | timedelta | Mapping[TopicPartitionKey, int | str]
 """The target of an offset reset: ``earliest``, ``latest``, a time, or a mapping from partitions to targets.
 
 A time is a datetime with a time zone, a timedelta before now, or text such as ``@2026-11-01T00:00Z`` or ``@-1h``. In
@@ -28,17 +28,17 @@ TIMEOUT_S = 8.0
 ENDS = (EARLIEST, LATEST)
 
 
-class Moment(NamedTuple):
+class TargetTimestamp(NamedTuple):
     """A target time in milliseconds since 1970."""
 
     timestamp_ms: int
 
 
-Target = int | str | Moment
-"""The target for one partition: an offset, ``earliest``, ``latest``, or the first record at or after a Moment."""
+OffsetTarget = int | str | TargetTimestamp
+"""The target for one partition: an offset, ``earliest``, ``latest``, or the first record at or after a TargetTimestamp."""
 
 
-def check_to(to: object, now_ms: int) -> dict[Place, Target] | Target:
+def check_to(to: object, now_ms: int) -> dict[TopicPartitionKey, OffsetTarget] | OffsetTarget:
     """Parse the argument ``to``. Returns targets by partition, or one target for all. Raises ConfigError."""
     if isinstance(to, Mapping):
         return {check_place(place): _check_offset(place, offset) for place, offset in to.items()}
@@ -48,16 +48,16 @@ def check_to(to: object, now_ms: int) -> dict[Place, Target] | Target:
     if isinstance(to, timedelta):
         if to < timedelta(0):
             raise ConfigError(f"to is {to}.", hint="Give a positive duration: timedelta(hours=1) is an hour ago.")
-        return Moment(max(0, now_ms - int(to / timedelta(milliseconds=1))))
+        return TargetTimestamp(max(0, now_ms - int(to / timedelta(milliseconds=1))))
     if isinstance(to, datetime):
         if to.tzinfo is None:
             raise ConfigError(f"to is {to}, which has no time zone.", hint="Add one, as in datetime.now(UTC).")
-        return Moment(max(0, int(to.timestamp() * 1000)))
+        return TargetTimestamp(max(0, int(to.timestamp() * 1000)))
     hint = 'Give "earliest", "latest", "@TIME", a datetime, a timedelta, or {(topic, partition): offset}.'
     raise ConfigError(f"to is {to!r:.100}.", hint=hint)
 
 
-def check_place(place: object) -> Place:
+def check_place(place: object) -> TopicPartitionKey:
     """Check a (topic, partition) pair. Raises ConfigError."""
     match place:
         case (str(topic), int(number)) if not isinstance(number, bool) and 0 <= number < 2**31:
@@ -65,7 +65,7 @@ def check_place(place: object) -> Place:
     raise ConfigError(f"{place!r:.100} is not a partition.", hint='Give (topic, number): ("orders", 3).')
 
 
-def _check_offset(place: Place, offset: object) -> Target:
+def _check_offset(place: TopicPartitionKey, offset: object) -> OffsetTarget:
     offset = with_plain_end(offset)
     if isinstance(offset, str) and offset in ENDS:
         return offset
@@ -76,16 +76,16 @@ def _check_offset(place: Place, offset: object) -> Target:
     return offset
 
 
-def _in_words(text: str, now_ms: int) -> Moment:
+def _in_words(text: str, now_ms: int) -> TargetTimestamp:
     if not text.startswith("@"):
         raise ConfigError(f"to is {text!r:.100}.", hint='Give "earliest", "latest" or "@TIME".')
     try:
-        return Moment(parse_time(text, now_ms))
+        return TargetTimestamp(parse_time(text, now_ms))
     except ValueError as error:
         raise ConfigError(f"to: {error}.") from error
 
 
-async def partitions_of(cluster: Cluster, topics: Iterable[str]) -> list[Place]:
+async def partitions_of(cluster: Cluster, topics: Iterable[str]) -> list[TopicPartitionKey]:
     """Return all current partitions of these topics. Raises TopicNotFound."""
     topics = list(topics)
     await cluster.refresh(topics)
@@ -95,14 +95,16 @@ async def partitions_of(cluster: Cluster, topics: Iterable[str]) -> list[Place]:
 
 
 async def changes(
-    cluster: Cluster, targets: Mapping[Place, Target], committed: Mapping[Place, Offset | None]
+    cluster: Cluster,
+    targets: Mapping[TopicPartitionKey, OffsetTarget],
+    committed: Mapping[TopicPartitionKey, Offset | None],
 ) -> list[tuple[OffsetChange, TopicId]]:
     """Resolve targets to offset changes, sorted by partition, each with the topic's id.
 
     Raises TopicNotFound, RequestFailed with OFFSET_OUT_OF_RANGE for offsets outside the log, or OttlaError if a leader
     does not answer.
     """
-    by_topic: dict[str, dict[int, Target]] = {}
+    by_topic: dict[str, dict[int, OffsetTarget]] = {}
     for (topic, number), target in sorted(targets.items()):
         by_topic.setdefault(topic, {})[number] = target
     await cluster.refresh(by_topic)
@@ -116,7 +118,7 @@ async def changes(
 
 
 async def _looked_up(
-    cluster: Cluster, topic: str, topic_id: TopicId, wanted: Mapping[int, Target]
+    cluster: Cluster, topic: str, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]
 ) -> dict[int, tuple[Offset, Offset, Offset]]:
     """Return the log start, the end and the target offset of each partition."""
     starts, ends = await asyncio.gather(
@@ -156,19 +158,19 @@ async def _offsets(
     return found
 
 
-async def _moments(cluster: Cluster, topic_id: TopicId, wanted: Mapping[int, Target]) -> dict[int, int]:
-    """Return the offset of the first record at or after the Moment, or else the end, for each partition with one.
+async def _moments(cluster: Cluster, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]) -> dict[int, int]:
+    """Return the offset of the first record at or after the TargetTimestamp, or else the end, for each partition with one.
 
     Raises OttlaError.
     """
     found: dict[int, int] = {}
-    for moment in {target for target in wanted.values() if isinstance(target, Moment)}:
+    for moment in {target for target in wanted.values() if isinstance(target, TargetTimestamp)}:
         numbers = [number for number, target in wanted.items() if target == moment]
         found |= await offsets_for_time(cluster, topic_id, numbers, moment.timestamp_ms, timeout_s=TIMEOUT_S)
     return found
 
 
-def _offset(target: Target, start: Offset, end: Offset, at_moment: int | None) -> Offset:
+def _offset(target: OffsetTarget, start: Offset, end: Offset, at_moment: int | None) -> Offset:
     if at_moment is not None:
         return Offset(max(start, at_moment))
     if isinstance(target, int):

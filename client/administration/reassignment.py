@@ -6,8 +6,7 @@ from dataclasses import dataclass
 
 from ottla.log.environment.chance import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
-from ottla.protocol.dry_runs import ValidateDrainRequest, ValidateElectionsRequest, ValidateReassignmentsRequest
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     MAX_PLACES,
     AlterPartitionReassignmentsRequest,
     ConfigsAltered,
@@ -20,9 +19,10 @@ from ottla.protocol.records import (
     PartitionName,
     PartitionsChangedResponse,
     ReplicasResult,
-    Request,
-    TopicMetadata,
 )
+from ottla.protocol.dry_runs import ValidateDrainRequest, ValidateElectionsRequest, ValidateReassignmentsRequest
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.records import Request
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, RequestFailed

@@ -12,11 +12,10 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from ottla.log.model import BrokerId
+from ottla.log.model import BrokerId, TopicPartitionKey
 
 Replicas = tuple[BrokerId, ...]
-Place = tuple[str, int]
-"""A topic and a partition number."""
+
 Racks = Mapping[BrokerId, str | None]
 """The brokers that may have replicas, with their racks."""
 Machines = Mapping[BrokerId, str]
@@ -26,7 +25,7 @@ Machines = Mapping[BrokerId, str]
 class Move(NamedTuple):
     """A planned move: the partition's current and future replicas, the preferred leader first."""
 
-    place: Place
+    place: TopicPartitionKey
     before: Replicas
     after: Replicas
 
@@ -40,7 +39,9 @@ class DoesNotFit(ValueError):
     """A partition has more replicas than there are available brokers. The message names it."""
 
 
-def plan(partitions: Mapping[Place, Replicas], racks: Racks, machines: Machines | None = None) -> list[Move]:
+def plan(
+    partitions: Mapping[TopicPartitionKey, Replicas], racks: Racks, machines: Machines | None = None
+) -> list[Move]:
     """Return the moves that balance replicas and leaders, sorted by partition.
 
     All replicas leave brokers that are not in ``racks``. Replicas are spread over as many racks as possible, and never
@@ -59,7 +60,7 @@ def plan(partitions: Mapping[Place, Replicas], racks: Racks, machines: Machines 
 
 
 def vacate(
-    partitions: Mapping[Place, Replicas],
+    partitions: Mapping[TopicPartitionKey, Replicas],
     racks: Racks,
     leaving: BrokerId | Collection[BrokerId],
     by: BrokerId | None = None,
@@ -84,7 +85,7 @@ class _Layout:
 
     def __init__(
         self,
-        partitions: Mapping[Place, Replicas],
+        partitions: Mapping[TopicPartitionKey, Replicas],
         racks: Racks,
         machines: Machines | None = None,
         preferred: BrokerId | None = None,
@@ -129,7 +130,7 @@ class _Layout:
                 others = tuple(broker for broker in self.replicas[place] if broker != leader)
                 self.replicas[place] = (leader, *others)
 
-    def _least_held(self, place: Place, instead_of: BrokerId) -> BrokerId | None:
+    def _least_held(self, place: TopicPartitionKey, instead_of: BrokerId) -> BrokerId | None:
         """Return the best broker for a replica: the preferred one, or in an unused rack, and with few replicas."""
         replicas = self.replicas[place]
         rest = {self.racks.get(broker) for broker in replicas if broker != instead_of}
@@ -141,7 +142,7 @@ class _Layout:
 
         return min(free, key=cost, default=None)
 
-    def _parting(self, place: Place) -> tuple[BrokerId, BrokerId] | None:
+    def _parting(self, place: TopicPartitionKey) -> tuple[BrokerId, BrokerId] | None:
         replicas = self.replicas[place]
         crowd = Counter(self.racks[broker] for broker in replicas)
         crowded = [broker for broker in replicas if self.racks[broker] is not None and crowd[self.racks[broker]] > 1]
@@ -152,7 +153,7 @@ class _Layout:
         able = [broker for broker in fresh if self._may_join(replicas, source, broker)]
         return (source, min(able, key=lambda broker: (self.held[broker], broker))) if able else None
 
-    def _evening(self) -> tuple[Place, BrokerId, BrokerId] | None:
+    def _evening(self) -> tuple[TopicPartitionKey, BrokerId, BrokerId] | None:
         order = sorted(self.held, key=lambda broker: (self.held[broker], broker))
         for source in reversed(order):
             for target in order:
@@ -180,13 +181,13 @@ class _Layout:
     def _machine(self, broker: BrokerId) -> str | BrokerId:
         return self._machines.get(broker) or broker
 
-    def _path(self) -> list[tuple[Place, BrokerId]]:
+    def _path(self) -> list[tuple[TopicPartitionKey, BrokerId]]:
         """Return new preferred leaders, by partition, that move one leadership from a busy broker to a less busy one.
 
         Brokers between them on the path lead as many partitions as before.
         """
         leads: Counter[BrokerId] = Counter(dict.fromkeys(self.racks, 0))
-        by_leader: dict[BrokerId, list[Place]] = {}
+        by_leader: dict[BrokerId, list[TopicPartitionKey]] = {}
         for place, replicas in self.replicas.items():
             leads[replicas[0]] += 1
             by_leader.setdefault(replicas[0], []).append(place)
@@ -197,9 +198,9 @@ class _Layout:
         return []
 
     def _search(
-        self, start: BrokerId, leads: Counter[BrokerId], by_leader: Mapping[BrokerId, Sequence[Place]]
-    ) -> list[tuple[Place, BrokerId]]:
-        came: dict[BrokerId, tuple[Place, BrokerId] | None] = {start: None}
+        self, start: BrokerId, leads: Counter[BrokerId], by_leader: Mapping[BrokerId, Sequence[TopicPartitionKey]]
+    ) -> list[tuple[TopicPartitionKey, BrokerId]]:
+        came: dict[BrokerId, tuple[TopicPartitionKey, BrokerId] | None] = {start: None}
         waiting = deque([start])
         while waiting:
             broker = waiting.popleft()
@@ -212,7 +213,7 @@ class _Layout:
                         waiting.append(other)
         return []
 
-    def _replace(self, place: Place, source: BrokerId, target: BrokerId) -> None:
+    def _replace(self, place: TopicPartitionKey, source: BrokerId, target: BrokerId) -> None:
         self.replicas[place] = tuple(target if broker == source else broker for broker in self.replicas[place])
         if source in self.held:
             self.held[source] -= 1
@@ -220,9 +221,9 @@ class _Layout:
 
 
 def _walk_back(
-    came: Mapping[BrokerId, tuple[Place, BrokerId] | None], broker: BrokerId
-) -> list[tuple[Place, BrokerId]]:
-    path: list[tuple[Place, BrokerId]] = []
+    came: Mapping[BrokerId, tuple[TopicPartitionKey, BrokerId] | None], broker: BrokerId
+) -> list[tuple[TopicPartitionKey, BrokerId]]:
+    path: list[tuple[TopicPartitionKey, BrokerId]] = []
     while (step := came[broker]) is not None:
         path.append((step[0], broker))
         broker = step[1]

@@ -23,7 +23,7 @@ _SOFTWARE = frozenset(
 """Names by which programs call themselves that were given no other."""
 
 
-class Client(NamedTuple):
+class UnauthorizedClient(NamedTuple):
     """A client that would be refused."""
 
     principal: str
@@ -31,17 +31,17 @@ class Client(NamedTuple):
     host: str
 
 
-def by_client(refusals: Iterable[Refusal]) -> dict[Client, list[Refusal]]:
+def by_client(refusals: Iterable[Refusal]) -> dict[UnauthorizedClient, list[Refusal]]:
     """Return what each client lacks. The commands that secure the cluster are no clients that have still to move."""
-    found: defaultdict[Client, list[Refusal]] = defaultdict(list)
+    found: defaultdict[UnauthorizedClient, list[Refusal]] = defaultdict(list)
     for each in refusals:
         if each.principal == ANONYMOUS and each.program.endswith(" ottla secure"):
             continue
-        found[Client(each.principal, each.program, each.host)].append(each)
+        found[UnauthorizedClient(each.principal, each.program, each.host)].append(each)
     return dict(found)
 
 
-def refused_row(client: Client, lacks: Sequence[Refusal]) -> dict[str, Any]:
+def refused_row(client: UnauthorizedClient, lacks: Sequence[Refusal]) -> dict[str, Any]:
     """Return a client that would be refused as JSON. The command line and HTTP share this."""
     last = datetime.fromtimestamp(max(each.last_ms for each in lacks) / 1000, UTC)
     return {
@@ -64,7 +64,7 @@ def _is_acl(refusal: Refusal) -> bool:
     return refusal.operation != LOG_IN
 
 
-def remedy(client: Client, refusals: Sequence[Refusal]) -> str:
+def remedy(client: UnauthorizedClient, refusals: Sequence[Refusal]) -> str:
     """Return the commands that let a client in, separated by semicolons."""
     commands = []
     who = client.principal.removeprefix("User:")

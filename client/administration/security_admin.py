@@ -8,8 +8,9 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from ottla.log.environment.chance import new_id
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ConfigsAltered, Request, Response
+from ottla.protocol.records import Request, Response
 from ottla.protocol.security.acls import (
     AclEntry,
     AclFilter,

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from ottla.protocol.records import DescribeNodeResponse, PlainClient
+from ottla.protocol.nodes import DescribeNodeResponse, PlainClient
 from ottla.protocol.security.users import Mode
 
 from ..errors import OttlaError, RequestFailed

@@ -3,26 +3,25 @@
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from ottla.log.model import Offset
+from ottla.log.model import Offset, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    SHARE,
+from ottla.protocol.group_admin import ListGroupsRequest, ListGroupsResponse
+from ottla.protocol.group_fields import SHARE
+from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,
     DeleteShareOffsetsRequest,
     DeleteShareOffsetsResponse,
     DescribeShareOffsetsRequest,
     DescribeShareOffsetsResponse,
-    ListGroupsRequest,
-    ListGroupsResponse,
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
+    ShareStart,
 )
-from ottla.protocol.share_groups import ShareStart
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
-from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange, Place
+from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange
 from .group_requests import ask, check_answer
 
 
@@ -56,7 +55,7 @@ async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:
     )
 
 
-async def share_progress(cluster: Cluster, group: str) -> dict[Place, Offset] | None:
+async def share_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey, Offset] | None:
     """Return the first unfinished record of each partition, or None if there is no share group with this name.
 
     The coordinator lists its share groups first, because older nodes do not know the other request.
@@ -79,7 +78,12 @@ async def begin_anew(cluster: Cluster, group: str, changes: Iterable[OffsetChang
 
 
 async def remove_progress(
-    cluster: Cluster, group: str, places: Collection[Place], progress: Mapping[Place, Offset], *, validate_only: bool
+    cluster: Cluster,
+    group: str,
+    places: Collection[TopicPartitionKey],
+    progress: Mapping[TopicPartitionKey, Offset],
+    *,
+    validate_only: bool,
 ) -> None:
     """Remove the progress of a share group without members. Raises ConfigError, RequestFailed."""
     topics = {topic for topic, _ in places}

@@ -5,14 +5,8 @@ from collections.abc import Collection
 
 from ottla.log.environment.chance import new_id
 from ottla.log.model import BrokerId
-from ottla.protocol.records import (
-    ConfigsAltered,
-    MetadataSaved,
-    Request,
-    RetireNodeRequest,
-    SaveMetadataRequest,
-    SetLevelRequest,
-)
+from ottla.protocol.admin import ConfigsAltered, MetadataSaved, RetireNodeRequest, SaveMetadataRequest, SetLevelRequest
+from ottla.protocol.records import Request
 
 from ..cluster.metadata import Cluster
 from .configs import CHANGE_TIMEOUT_S, TIMEOUT_S, refusal
@@ -22,13 +16,13 @@ async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId])
     """Save a copy of the metadata on all other nodes, then raise the cluster's level. Returns the files by node."""
     members = [broker for broker in cluster.brokers if broker not in without]
     copies = await asyncio.gather(*(_save(cluster, broker) for broker in members))
-    await _change(cluster, SetLevelRequest(level, tuple(without)))
+    await _change_cluster(cluster, SetLevelRequest(level, tuple(without)))
     return dict(zip(map(int, members), copies, strict=True))
 
 
 async def retire(cluster: Cluster, node: BrokerId) -> None:
     """Remove a stopped node from the cluster."""
-    await _change(cluster, RetireNodeRequest(node, new_id(cluster.chance)))
+    await _change_cluster(cluster, RetireNodeRequest(node, new_id(cluster.chance)))
 
 
 async def _save(cluster: Cluster, broker: BrokerId) -> str:
@@ -39,7 +33,7 @@ async def _save(cluster: Cluster, broker: BrokerId) -> str:
     return response.path
 
 
-async def _change(cluster: Cluster, request: Request) -> None:
+async def _change_cluster(cluster: Cluster, request: Request) -> None:
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, ConfigsAltered):
         raise refusal(response)

@@ -2,10 +2,10 @@
 
 from .. import admin as _admin
 from .threads import blocking
-from .wrapper import Mirrored
+from .wrapper import BlockingWrapper
 
 
-class Admin(Mirrored):
+class Admin(BlockingWrapper):
     """The blocking version of ``ottla.client.Admin``."""
 
     create_topic = blocking(_admin.Admin.create_topic)

@@ -7,14 +7,14 @@ from typing import Any, Generic, Self
 from .. import consumer as _consumer
 from ..consume.reader import Decode
 from ..records import ConsumerRecord, K, V
-from .threads import Background, blocking, forwarded
-from .wrapper import AHEAD_MAX, Mirrored, made_of
+from .threads import LoopThread, blocking, forwarded
+from .wrapper import AHEAD_MAX, BlockingWrapper, made_of
 
 
-class Consumer(Mirrored, Generic[K, V]):
+class Consumer(BlockingWrapper, Generic[K, V]):
     """The blocking version of ``ottla.client.Consumer``."""
 
-    def __init__(self, inner: _consumer.Consumer[K, V], background: Background, decode: Decode | None = None) -> None:
+    def __init__(self, inner: _consumer.Consumer[K, V], background: LoopThread, decode: Decode | None = None) -> None:
         super().__init__(inner, background)
         self._decode = decode
         self._ahead: deque[ConsumerRecord[K, V]] = inner.lent

@@ -13,11 +13,11 @@ from ..consume.reader import Decode
 from ..consume.unfinished_records import Lease
 from ..errors import OttlaError
 from ..records import ConsumerRecord, K, RecordColumns, V
-from .threads import Background, Worker, blocking, forwarded
-from .wrapper import AHEAD_MAX, Mirrored, made_of
+from .threads import CallbackThread, LoopThread, blocking, forwarded
+from .wrapper import AHEAD_MAX, BlockingWrapper, made_of
 
 
-class GroupConsumer(Mirrored, Generic[K, V]):
+class GroupConsumer(BlockingWrapper, Generic[K, V]):
     """The blocking version of ``ottla.client.GroupConsumer``.
 
     Its callbacks run in a thread of their own and may use the consumer. They may not ask for records or call ``close``,
@@ -27,12 +27,12 @@ class GroupConsumer(Mirrored, Generic[K, V]):
     def __init__(
         self,
         inner: _group_consumer.GroupConsumer[K, V],
-        background: Background,
-        worker: Worker | None = None,
+        background: LoopThread,
+        worker: CallbackThread | None = None,
         decode: Decode | None = None,
     ) -> None:
         super().__init__(inner, background)
-        self._worker = worker or Worker()
+        self._worker = worker or CallbackThread()
         self._decode = decode
         self._lease: Lease | None = None
 

@@ -8,26 +8,26 @@ from typing import Any, Generic
 
 from .. import producer as _producer, transaction as _transaction
 from ..errors import BufferFull
-from ..metrics import Tally
+from ..metrics import ProducerCounters
 from ..produce.delivery import with_delivery
 from ..produce.encoded_columns import OutgoingColumns
 from ..produce.encoding import HeadersLike
 from ..produce.unflushed import warn_of_unflushed
 from ..producer import RecordMetadata
 from ..records import K, V
-from .threads import Background, blocking, forwarded
-from .wrapper import Mirrored
+from .threads import LoopThread, blocking, forwarded
+from .wrapper import BlockingWrapper
 
 UNRESOLVED_MAX = 100_000
 """The number of unacknowledged records at which ``send_nowait`` raises BufferFull."""
 
 
-class Sending(Mirrored, Generic[K, V]):
+class BlockingSender(BlockingWrapper, Generic[K, V]):
     """Sends records through a producer or a transaction of the asyncio SDK."""
 
-    def __init__(self, inner: Any, background: Background) -> None:
+    def __init__(self, inner: Any, background: LoopThread) -> None:
         super().__init__(inner, background)
-        self._tally = Tally(0.0)
+        self._tally = ProducerCounters(0.0)
 
     def send(
         self,
@@ -132,10 +132,10 @@ class Sending(Mirrored, Generic[K, V]):
         self._tally.acknowledged += count  # or failed, which the caller learns from the future
 
 
-class Producer(Sending[K, V]):
+class Producer(BlockingSender[K, V]):
     """The blocking version of ``ottla.client.Producer``."""
 
-    def __init__(self, inner: _producer.Producer[K, V], background: Background) -> None:
+    def __init__(self, inner: _producer.Producer[K, V], background: LoopThread) -> None:
         super().__init__(inner, background)
         inner.at_end.detach()  # a record may not have reached it yet
         inner.at_end = warn_of_unflushed(self, self._tally)
@@ -151,7 +151,7 @@ class Producer(Sending[K, V]):
         return bool(self._inner.closed)
 
 
-class Transaction(Sending[K, V]):
+class Transaction(BlockingSender[K, V]):
     """The blocking version of ``ottla.client.Transaction``."""
 
     commit_offsets = blocking(_transaction.Transaction.commit_offsets)

@@ -10,8 +10,8 @@ from ..durations import Duration
 from ..queue import job as _job, queue as _queue
 from ..queue.runner import GRACE_S, check_handler, grace_of, stopped_by_sigterm
 from ..records import K, V
-from .threads import Background, blocking
-from .wrapper import Mirrored
+from .threads import LoopThread, blocking
+from .wrapper import BlockingWrapper
 
 
 class Job(_job.JobFields[K, V]):
@@ -19,7 +19,7 @@ class Job(_job.JobFields[K, V]):
 
     __slots__ = ("_background", "_inner")
 
-    def __init__(self, inner: _job.Job[K, V], background: Background) -> None:
+    def __init__(self, inner: _job.Job[K, V], background: LoopThread) -> None:
         super().__init__(inner.record, inner.locked, inner.attempt, inner.last_attempt)
         self._inner = inner
         self._background = background
@@ -43,10 +43,10 @@ class Job(_job.JobFields[K, V]):
         return self._background.run(lambda: self._inner.__aexit__(kind, error, trace))
 
 
-class Queue(Mirrored, Generic[K, V]):
+class Queue(BlockingWrapper, Generic[K, V]):
     """The blocking version of ``ottla.client.Queue``. Locks are renewed in the client's thread."""
 
-    def __init__(self, inner: _queue.Queue[K, V], background: Background) -> None:
+    def __init__(self, inner: _queue.Queue[K, V], background: LoopThread) -> None:
         super().__init__(inner, background)
         inner._may_block = False
         self.topics = inner.topics

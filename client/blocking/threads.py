@@ -25,7 +25,7 @@ STOP_TIMEOUT_S = 10.0
 CLOSED = "the client is closed."
 
 
-class Background:
+class LoopThread:
     """An event loop in a daemon thread. The first call starts it, and ``stop`` ends it.
 
     A fork copies no threads. So in the child process every call raises OTTLA-OTHER-LOOP, unless the first call comes
@@ -130,7 +130,7 @@ class Background:
             self._thread.join(STOP_TIMEOUT_S)
 
 
-_started: "weakref.WeakSet[Background]" = weakref.WeakSet()
+_started: "weakref.WeakSet[LoopThread]" = weakref.WeakSet()
 
 
 def _after_fork() -> None:
@@ -150,7 +150,7 @@ def _made_before_fork() -> OttlaError:
     )
 
 
-class Worker:
+class CallbackThread:
     """A daemon thread that runs a consumer's callbacks one after the other.
 
     The callbacks may block and use the blocking SDK, since the event loop keeps running. The first call starts the
@@ -263,7 +263,7 @@ def _refuse_in_loop() -> None:
 
 
 def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-    """Make the blocking version of an async method, for a subclass of Mirrored."""
+    """Make the blocking version of an async method, for a subclass of BlockingWrapper."""
     name = method.__name__
 
     def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -271,18 +271,18 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
             found: T = await getattr(self._inner, name)(*args, **kwargs)
             return found
 
-        background: Background = self._background
+        background: LoopThread = self._background
         return background.run(work)
 
     return cast("Callable[Concatenate[Any, P], T]", functools.wraps(method)(call))
 
 
 def forwarded(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Make a version of a synchronous method that runs in the event loop's thread, for a subclass of Mirrored."""
+    """Make a version of a synchronous method that runs in the event loop's thread, for a subclass of BlockingWrapper."""
     name = method.__name__
 
     def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> T:
-        background: Background = self._background
+        background: LoopThread = self._background
         found: T = background.call(lambda: getattr(self._inner, name)(*args, **kwargs))
         return found
 

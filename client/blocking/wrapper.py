@@ -7,7 +7,7 @@ from typing import Any, Self, TypeVar
 
 from ..consume.reader import Decode
 from ..records import ConsumerRecord
-from .threads import Background
+from .threads import LoopThread
 
 T = TypeVar("T")
 
@@ -28,10 +28,10 @@ def made_of(
     return made, None
 
 
-class Mirrored:
+class BlockingWrapper:
     """A blocking wrapper of an object of the asyncio SDK, ``_inner``, which lives in the thread of ``_background``."""
 
-    def __init__(self, inner: Any, background: Background) -> None:
+    def __init__(self, inner: Any, background: LoopThread) -> None:
         self._inner = inner
         self._background = background
         background.mirrors.add(self)

@@ -6,10 +6,10 @@ from typing import Any
 
 from .backoff import LONGEST_S
 
-Work = Coroutine[Any, Any, None]
+TaskCoroutine = Coroutine[Any, Any, None]
 
 
-class Jobs:
+class TaskSupervisor:
     """The running background tasks of one producer or consumer.
 
     ``wake`` is called whenever a task ends. After a task that failed unexpectedly, ``wake`` is called a second later,
@@ -21,13 +21,13 @@ class Jobs:
         self._named: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def start_once(self, name: str, work: Callable[[], Work]) -> None:
+    def start_once(self, name: str, work: Callable[[], TaskCoroutine]) -> None:
         """Start ``work`` unless a task of this name is running."""
         if name not in self._named:
             self._named[name] = task = self.start(name, work())
             task.add_done_callback(lambda _: self._named.pop(name, None))
 
-    def start(self, name: str, work: Work, *, wakes: bool = True) -> "asyncio.Task[None]":
+    def start(self, name: str, work: TaskCoroutine, *, wakes: bool = True) -> "asyncio.Task[None]":
         """Start ``work`` as a task, whatever else is running. With ``wakes=False`` it calls ``wake`` itself."""
         task = asyncio.create_task(work, name=f"ottla-{name}")
         self._tasks.add(task)

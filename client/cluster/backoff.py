@@ -1,13 +1,13 @@
 """The SDK's exponential backoff between retries."""
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 FIRST_S = 0.02
 LONGEST_S = 1.0
 JITTER = 0.2
 
 
-def backoff_s(attempt: int, chance: Chance) -> float:
+def backoff_s(attempt: int, chance: RandomSource) -> float:
     """Return the seconds to wait after attempt number ``attempt``, counted from 0.
 
     The pause doubles from 20 ms up to 1 s. It varies by a fifth at random, so that clients that failed together do not

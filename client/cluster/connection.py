@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import aiohttp
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
 from ottla.protocol.frames import (
@@ -23,11 +23,11 @@ from ottla.protocol.frames import (
 from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.wire.deadlines import Deadlines
 from ottla.wire.frames import CloseCode, Payload
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import UpgradeRefused, open_stream
 
 from ..errors import AuthenticationFailed, OttlaError
-from .login import Login, NoAnswer, cause_of
+from .login import Login, LoginTimeout, cause_of
 from .program import PROGRAM
 from .tls import tls_problem
 
@@ -44,7 +44,7 @@ UNANSWERED_MAX = 1_000
 """Unanswered requests per stream. Further requests wait until one of these is answered."""
 
 
-Dial = Callable[[Address], Awaitable[Stream | None]]
+Dial = Callable[[Address], Awaitable[WebSocketStream | None]]
 
 
 class ConnectionLost(OttlaError):
@@ -60,7 +60,7 @@ class LoginRefused(AuthenticationFailed, ConnectionLost):
     retriable = False
 
 
-class Answer(NamedTuple):
+class ReceivedResponse(NamedTuple):
     """A response and the bytes of the record batches that follow it."""
 
     message: Response
@@ -70,11 +70,11 @@ class Answer(NamedTuple):
 class Connection:
     """An open stream to one node, made by ``open``. A lost connection is never reopened."""
 
-    def __init__(self, stream: Stream, address: str) -> None:
+    def __init__(self, stream: WebSocketStream, address: str) -> None:
         self.address = address
         self._stream = stream
         self._number = 0
-        self._waiting: dict[int, asyncio.Future[Answer]] = {}
+        self._waiting: dict[int, asyncio.Future[ReceivedResponse]] = {}
         self._loop = asyncio.get_running_loop()
         self._blocked = 0  # requests that wait for room
         self._turn = asyncio.Lock()  # keeps their order
@@ -89,7 +89,7 @@ class Connection:
         session: aiohttp.ClientSession,
         host: str,
         port: int,
-        chance: Chance,
+        chance: RandomSource,
         login: Login | None = None,
         dial: Dial | None = None,
         scheme: str = "http",
@@ -107,7 +107,7 @@ class Connection:
                 stream = await _open_stream(session, f"{scheme}://{address}{STREAM_PATH}", address, chance, login)
         except AuthenticationFailed as failed:
             raise LoginRefused(str(failed.args[0]), hint=failed.hint) from failed
-        except NoAnswer as error:
+        except LoginTimeout as error:
             raise ConnectionLost(str(error)) from error
         except UpgradeRefused as error:
             if error.status == 401:
@@ -131,7 +131,7 @@ class Connection:
         """Whether no request waits for its response."""
         return not self._waiting
 
-    async def request(self, message: Request, batches: Sequence[Buffer] = (), *, timeout_s: float) -> Answer:
+    async def request(self, message: Request, batches: Sequence[Buffer] = (), *, timeout_s: float) -> ReceivedResponse:
         """Send a request and return its response, which may be an ErrorResponse.
 
         Raises ConnectionLost, also if no response arrives within ``timeout_s``.
@@ -157,7 +157,7 @@ class Connection:
     def _unanswered(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s.")
 
-    async def send(self, message: Request, batches: Sequence[Buffer] = ()) -> "asyncio.Future[Answer]":
+    async def send(self, message: Request, batches: Sequence[Buffer] = ()) -> "asyncio.Future[ReceivedResponse]":
         """Send a request and return a future of its response. Requests are sent in the order of the calls.
 
         The future raises ConnectionLost. Cancel it if the response is no longer needed.
@@ -191,9 +191,9 @@ class Connection:
         if self._blocked:
             self._room.set()
 
-    def _expect(self) -> tuple[int, "asyncio.Future[Answer]"]:
+    def _expect(self) -> tuple[int, "asyncio.Future[ReceivedResponse]"]:
         """Return the next request's number and the future of its response. Call ``_make_room`` afterwards."""
-        future: asyncio.Future[Answer] = self._loop.create_future()
+        future: asyncio.Future[ReceivedResponse] = self._loop.create_future()
         number = self._number = self._number + 1
         self._waiting[number] = future
         if self._lost is not None:
@@ -226,7 +226,7 @@ class Connection:
         except StreamEnded as error:
             self._lose(str(error))
 
-    def _forget(self, number: int, future: "asyncio.Future[Answer]") -> None:
+    def _forget(self, number: int, future: "asyncio.Future[ReceivedResponse]") -> None:
         self._make_room(number)
         if not future.cancelled():
             future.exception()  # marks it as retrieved: a cancelled caller will not do so
@@ -243,7 +243,7 @@ class Connection:
             return
         future = self._waiting.get(number)
         if future is not None and not future.done():
-            future.set_result(new_tuple(Answer, (message, body)))
+            future.set_result(new_tuple(ReceivedResponse, (message, body)))
 
     def _ended(self) -> None:
         closed = self._stream.close_code != CloseCode.ABNORMAL_CLOSURE
@@ -263,8 +263,8 @@ class Connection:
 
 
 async def _open_stream(
-    session: aiohttp.ClientSession, url: str, address: Address, chance: Chance, login: Login | None
-) -> Stream:
+    session: aiohttp.ClientSession, url: str, address: Address, chance: RandomSource, login: Login | None
+) -> WebSocketStream:
     """Open a stream, after a login if there is a user. A token that has expired is replaced once."""
     for is_last in (False, True):
         token = "" if login is None else await login.token(session, address, chance)

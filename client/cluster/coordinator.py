@@ -5,7 +5,8 @@ from typing import TypeVar
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import FindCoordinatorRequest, FindCoordinatorResponse, GroupRequest
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.groups import GroupRequest
 from ottla.protocol.records import ErrorResponse
 from ottla.protocol.transactions import TransactionRequest
 
@@ -21,7 +22,7 @@ _NOT_NOW = _MOVED | {ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 ResponseT = TypeVar("ResponseT")
 
 
-class Coordinator:
+class CoordinatorConnection:
     """Sends requests to a coordinator. Its broker, which ``find`` asks for, is cached until it moves or fails."""
 
     def __init__(self, cluster: Cluster, find: FindCoordinatorRequest) -> None:
@@ -102,7 +103,7 @@ class Coordinator:
         return known is not None and not known.fenced
 
 
-class GroupCoordinator(Coordinator):
+class GroupCoordinatorClient(CoordinatorConnection):
     """The coordinator of one group."""
 
     def __init__(self, cluster: Cluster, group: str) -> None:
@@ -110,7 +111,7 @@ class GroupCoordinator(Coordinator):
         self.group = group
 
 
-class TransactionCoordinator(Coordinator):
+class TransactionCoordinatorClient(CoordinatorConnection):
     """The coordinator of one transactional id."""
 
     def __init__(self, cluster: Cluster, transactional_id: str) -> None:

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import TopicMetadata
+from ottla.protocol.metadata import TopicMetadata
 
 TOPICS_MAX = 5_000
 """The number of topics whose metadata is cached and refreshed. The least recently requested are dropped first."""
@@ -17,7 +17,7 @@ class Leader(NamedTuple):
     epoch: LeaderEpoch
 
 
-class KnownTopics:
+class TopicCache:
     """Topics by name, each as of the newest answer that described it."""
 
     def __init__(self) -> None:

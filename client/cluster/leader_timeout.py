@@ -7,7 +7,7 @@ from typing import Any
 from ottla.log.model import BrokerId, TopicIdPartition
 
 from ..errors import OttlaError
-from .connection import Answer, Connection, ConnectionLost
+from .connection import Connection, ConnectionLost, ReceivedResponse
 from .metadata import Cluster
 
 STALL_S = 1.5
@@ -16,10 +16,10 @@ RECHECK_S = 0.5
 """The interval of further checks. It is short, since a failover is likely by then and no records are stored
 meanwhile."""
 
-Writing = asyncio.Task[asyncio.Future[Answer]]
+Writing = asyncio.Task[asyncio.Future[ReceivedResponse]]
 
 
-def begin(sending: Coroutine[Any, Any, "asyncio.Future[Answer]"]) -> Writing:
+def begin(sending: Coroutine[Any, Any, "asyncio.Future[ReceivedResponse]"]) -> Writing:
     """Start to write a request. Await the task before writing the next one, to keep their order."""
     return asyncio.ensure_future(sending)
 
@@ -33,7 +33,7 @@ async def answer_from_leader(
     *,
     due_s: float,
     timeout_s: float,
-) -> Answer:
+) -> ReceivedResponse:
     """Return the response to a request that is being written. A healthy leader answers within ``due_s``.
 
     Raises ConnectionLost after ``timeout_s``, or as soon as the silent broker leads none of ``targets`` any more. The

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import aiohttp
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.protocol.addresses import Address
 
 from ..errors import AuthenticationFailed, ConfigError, OttlaError
@@ -105,7 +105,7 @@ def _read(environment: Mapping[str, str], variable: str) -> str | None:
     return lines[0]
 
 
-class NoAnswer(OttlaError):
+class LoginTimeout(OttlaError):
     """A node did not answer a login. Another one may."""
 
     code = "OTTLA-CONNECTION-LOST"
@@ -123,8 +123,8 @@ class Login:
         self._renewed_at_s = math.inf
         self._turn = asyncio.Lock()
 
-    async def token(self, session: aiohttp.ClientSession, address: Address, chance: Chance) -> str:
-        """Return a token, from the node at this address if necessary. Raises AuthenticationFailed or NoAnswer."""
+    async def token(self, session: aiohttp.ClientSession, address: Address, chance: RandomSource) -> str:
+        """Return a token, from the node at this address if necessary. Raises AuthenticationFailed or LoginTimeout."""
         async with self._turn:
             now_s = asyncio.get_running_loop().time()
             if self._credentials.new_token is not None:
@@ -144,12 +144,12 @@ class Login:
 
 
 async def _called(function: TokenFunction) -> str:
-    """Call the function in a thread, since it may ask a server. Raises NoAnswer, so that it is called again later."""
+    """Call the function in a thread, since it may ask a server. Raises LoginTimeout, so that it is called again later."""
     try:
         token = await asyncio.to_thread(function)
         return _checked(await token if inspect.isawaitable(token) else token)
     except Exception as error:
-        raise NoAnswer(f"there is no token: {type(error).__name__}: {str(error).rstrip('.')}.") from error
+        raise LoginTimeout(f"there is no token: {type(error).__name__}: {str(error).rstrip('.')}.") from error
 
 
 def cause_of(error: BaseException) -> BaseException:
@@ -167,7 +167,7 @@ class _Node(NamedTuple):
     address: Address
 
 
-async def _log_in(node: _Node, chance: Chance, known: Credentials) -> str:
+async def _log_in(node: _Node, chance: RandomSource, known: Credentials) -> str:
     nonce = b64encode(chance.token_bytes(NONCE_BYTES)).decode()
     bare = f"n={known.user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
     first = f"n,,{bare}"
@@ -200,14 +200,14 @@ def _salted(challenge: str, nonce: str, password: str) -> tuple[bytes, str]:
 
 
 async def _ask(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
-    """Send one message of a login. Raises AuthenticationFailed or NoAnswer."""
+    """Send one message of a login. Raises AuthenticationFailed or LoginTimeout."""
     session, scheme, address = node
     url, timeout = f"{scheme}://{address}{LOGIN_PATH}", aiohttp.ClientTimeout(total=LOGIN_S)
     try:
         async with session.post(url, json=message, timeout=timeout, allow_redirects=False) as response:
             status, answer = response.status, await response.json(content_type=None)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-        raise NoAnswer(f"{address}: {tls_problem(cause_of(error)) or error or 'no answer in time'}.") from error
+        raise LoginTimeout(f"{address}: {tls_problem(cause_of(error)) or error or 'no answer in time'}.") from error
     answer = answer if isinstance(answer, dict) else {}
     if status == 200:
         return answer
@@ -216,4 +216,4 @@ async def _ask(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
         raise AuthenticationFailed(f"{why}.", hint="Check the user's name and the password.")
     if status in (404, 405):
         raise AuthenticationFailed(f"{address} runs a release without users.", hint="Leave the user out.")
-    raise NoAnswer(f"{address}: {why}.")
+    raise LoginTimeout(f"{address}: {why}.")

@@ -9,29 +9,22 @@ from typing import NamedTuple
 
 import msgspec
 
-from ottla.log.environment.chance import Chance, SystemChance
+from ottla.log.environment.chance import RandomSource, SystemRandomSource
 from ottla.log.environment.clock import Clock, SystemClock
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    BrokerEndpoint,
-    ErrorResponse,
-    MetadataRequest,
-    MetadataResponse,
-    Request,
-    Response,
-    TopicMetadata,
-)
+from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, TopicMetadata
+from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.protocol.topic_patterns import matching
 
 from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, RequestFailed, TopicNotFound, error_for
 from .backoff import backoff_s
 from .connection import Connection, ConnectionLost, Dial, LoginRefused
-from .known_topics import KnownTopics, Leader
+from .known_topics import Leader, TopicCache
 from .login import Login
 from .outage import Outage
-from .streams import Purpose, Streams, retrieve
+from .streams import ConnectionPool, ConnectionPurpose, retrieve
 
 METADATA_TIMEOUT_S = 2.5
 CREATE_TIMEOUT_S = 12.0
@@ -46,7 +39,7 @@ TOPIC_NAME_MAX = 1024
 """The longest topic name that a node decodes, in characters. Valid names have at most 249."""
 
 
-class Asked(NamedTuple):
+class NodeResponse(NamedTuple):
     """The response to a request that any node could answer.
 
     ``unsure`` says that an earlier attempt got no response, but may have been carried out.
@@ -83,22 +76,22 @@ class Cluster:
         servers: Iterable[Address],
         *,
         clock: Clock | None = None,
-        chance: Chance | None = None,
+        chance: RandomSource | None = None,
         login: Login | None = None,
         dial: Dial | None = None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.tls = tls
         self.clock: Clock = clock or SystemClock()
-        self.chance: Chance = chance or SystemChance()
+        self.chance: RandomSource = chance or SystemRandomSource()
         self.metadata_index = 0
         self.changes = 0  # rises with each change of brokers, topics or leaders; for those that keep what follows
         self.brokers: dict[BrokerId, BrokerEndpoint] = {}
         self.latest: MetadataResponse | None = None
         self._servers = tuple(servers)
-        self._topics = KnownTopics()
+        self._topics = TopicCache()
         self._outage = Outage(self.clock)
-        self._streams = Streams(self.clock, self.chance, self._outage.is_over, login, dial, tls)
+        self._streams = ConnectionPool(self.clock, self.chance, self._outage.is_over, login, dial, tls)
         self._refreshing: _Refresh | None = None
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
@@ -271,7 +264,9 @@ class Cluster:
 
     # --- requests to any node ----------------------------------------------------------------------------------------
 
-    async def ask_any(self, request: Request, *, timeout_s: float = 30.0, attempt_s: float | None = None) -> Asked:
+    async def ask_any(
+        self, request: Request, *, timeout_s: float = 30.0, attempt_s: float | None = None
+    ) -> NodeResponse:
         """Send a request to one node after another until one gives a final response, which may be an ErrorResponse.
 
         Raises ConnectFailed, or the last retriable error, after ``timeout_s``. If no node was ever reached, it raises
@@ -299,11 +294,11 @@ class Cluster:
                     too_old = response  # during an upgrade, others may know this request
                     continue
                 if not isinstance(response, ErrorResponse) or not _is_worth_retrying(response.error):
-                    return Asked(response, unsure)
+                    return NodeResponse(response, unsure)
                 failure = error_for(response.error, response.message)
                 unsure = unsure or response.error is ErrorCode.REQUEST_TIMED_OUT
             if too_old is not None and failure is None:
-                return Asked(too_old, unsure)
+                return NodeResponse(too_old, unsure)
             if failure is None:
                 self._outage.goes_on(ConnectFailed(problems))
             pause_s = backoff_s(attempt, self.chance)
@@ -355,7 +350,7 @@ class Cluster:
 
     # --- streams -----------------------------------------------------------------------------------------------------
 
-    async def connection(self, broker: BrokerId, purpose: Purpose) -> Connection:
+    async def connection(self, broker: BrokerId, purpose: ConnectionPurpose) -> Connection:
         """Return the connection to a broker, opened if necessary.
 
         ``main`` is for produce and metadata requests, ``fetch`` for long polls and bulk data. Raises ConnectionLost.

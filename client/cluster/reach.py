@@ -13,7 +13,7 @@ from .saved_logins import saved_login
 from .tls import tls_context
 
 
-class Reach(NamedTuple):
+class ConnectOptions(NamedTuple):
     """The login of a client, and the TLS context of its connections. None stands for neither."""
 
     credentials: Credentials | None
@@ -29,7 +29,7 @@ def reach(
     ca: str | Path | None = None,
     cert: str | Path | None = None,
     key: str | Path | None = None,
-) -> Reach:
+) -> ConnectOptions:
     """Return what these arguments say, or else the environment, or else a login that `ottla login` has kept.
 
     Raises ConfigError.
@@ -39,4 +39,4 @@ def reach(
     tls = tls_context(ca, cert, key, None if saved is None else saved.ca)
     if credentials is None and cert is None and not os.environ.get("OTTLA_CERT") and saved is not None:
         credentials = Credentials(token=saved.token)
-    return Reach(credentials, tls)
+    return ConnectOptions(credentials, tls)

@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import aiohttp
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.protocol.addresses import Address
 
@@ -19,10 +19,10 @@ from .tls import scheme_of
 FAILURE_REMEMBERED_S = 10.0
 """For this long after a failure, a node is tried only after all others."""
 
-Purpose = Literal["main", "fetch"]
+ConnectionPurpose = Literal["main", "fetch"]
 
 
-class Streams:
+class ConnectionPool:
     """The connection pool. It has one connection per address and purpose, and reopens lost ones on demand.
 
     ``on_open`` is called whenever a connection was opened. ``login`` and ``dial`` are as in ``Connection.open``. With
@@ -32,7 +32,7 @@ class Streams:
     def __init__(
         self,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         on_open: Callable[[], None] = lambda: None,
         login: Login | None = None,
         dial: Dial | None = None,
@@ -45,8 +45,8 @@ class Streams:
         self._on_open = on_open
         self._chance = chance
         self._session: aiohttp.ClientSession | None = None
-        self._connections: dict[tuple[Address, Purpose], Connection] = {}
-        self._opening: dict[tuple[Address, Purpose], asyncio.Task[Connection]] = {}
+        self._connections: dict[tuple[Address, ConnectionPurpose], Connection] = {}
+        self._opening: dict[tuple[Address, ConnectionPurpose], asyncio.Task[Connection]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._failed_s: dict[Address, float] = {}
         self._closed = False
@@ -65,7 +65,7 @@ class Streams:
         failed_s = self._failed_s.get(address)
         return failed_s is not None and self._clock.monotonic() - failed_s < FAILURE_REMEMBERED_S
 
-    async def connect(self, address: Address, purpose: Purpose) -> Connection:
+    async def connect(self, address: Address, purpose: ConnectionPurpose) -> Connection:
         """Return the connection, opened if necessary. Concurrent calls share one attempt. Raises ConnectionLost."""
         key = (address, purpose)
         connection = self._connections.get(key)
@@ -81,7 +81,7 @@ class Streams:
             task.add_done_callback(lambda _: self._opening.pop(key, None))
         return await asyncio.shield(task)
 
-    async def _open(self, key: tuple[Address, Purpose]) -> Connection:
+    async def _open(self, key: tuple[Address, ConnectionPurpose]) -> Connection:
         address, _ = key
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0, ssl=True if self._tls is None else self._tls)

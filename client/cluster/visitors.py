@@ -31,7 +31,7 @@ TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
 _Key = tuple[bytes, str, str, str]
 
 
-class Visit(NamedTuple):
+class HttpCaller(NamedTuple):
     """The cluster's knowledge of a caller. ``user`` is None if it has not logged in."""
 
     user: str | None
@@ -39,12 +39,12 @@ class Visit(NamedTuple):
     allowed: bool
 
 
-class Visitors:
+class HttpAuthenticator:
     """Asks the nodes about the callers of this program. An answer counts for a second."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._known: dict[_Key, tuple[float, Visit]] = {}
+        self._known: dict[_Key, tuple[float, HttpCaller]] = {}
         self._asking: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
         self._mode = ""  # the last one that is known
         self.is_tls_required = False  # by the last answer: the cluster refuses plain text from other machines
@@ -68,7 +68,7 @@ class Visitors:
         *,
         is_strict: bool = True,
         has_tls: bool = False,
-    ) -> Visit:
+    ) -> HttpCaller:
         """Return who the caller is, if it may do this in the cluster.
 
         ``authorization`` is the HTTP header of its request, and ``host`` its IP address. In mode ``trial``, everybody
@@ -132,7 +132,7 @@ class Visitors:
                     problems.append((address, tls_problem(cause_of(error)) or str(error) or "no answer in time"))
         raise ConnectFailed(problems)
 
-    async def _ask(self, authorization: str | None, query: dict[str, str]) -> Visit:
+    async def _ask(self, authorization: str | None, query: dict[str, str]) -> HttpCaller:
         if authorization is not None:
             return await self._session({"Authorization": authorization}, query)
         try:
@@ -143,18 +143,18 @@ class Visitors:
             mode = "open"
         if mode == "on":  # the node has taken this program's client certificate for the caller's login
             raise _not_logged_in()
-        return Visit(None, mode, True)
+        return HttpCaller(None, mode, True)
 
-    async def _session(self, headers: Mapping[str, str], query: dict[str, str]) -> Visit:
+    async def _session(self, headers: Mapping[str, str], query: dict[str, str]) -> HttpCaller:
         status, found = await self.request("GET", SESSION_PATH, headers, params=query)
         if status == 401:
             raise _not_logged_in()
         if status == 404:
-            return Visit(None, "open", True)  # a release without users
+            return HttpCaller(None, "open", True)  # a release without users
         if status != 200:
             raise ConnectFailed([("the cluster", str(found.get("detail", f"HTTP status {status}")))])
         self._mode, self.is_tls_required = found["mode"], found.get("tls_required", False)
-        return Visit(found["user"], found["mode"], found.get("allowed", False))
+        return HttpCaller(found["user"], found["mode"], found.get("allowed", False))
 
 
 def _not_logged_in() -> AuthenticationFailed:

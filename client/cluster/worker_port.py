@@ -23,7 +23,7 @@ from ottla.wire.port import Port
 from ottla.wire.tls import require_uris
 
 from ..errors import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
-from .visitors import REMEMBERED_S, TLS_REQUIRED, Visitors, is_loopback
+from .visitors import REMEMBERED_S, TLS_REQUIRED, HttpAuthenticator, is_loopback
 
 log = logging.getLogger("ottla.worker_port")
 
@@ -63,7 +63,7 @@ class Peer(NamedTuple):
 class WorkerTls:
     """The certificate of one worker of ``group``, whose port listens on ``host``."""
 
-    def __init__(self, visitors: Visitors, group: str, host: str, options: TlsOptions | None = None) -> None:
+    def __init__(self, visitors: HttpAuthenticator, group: str, host: str, options: TlsOptions | None = None) -> None:
         self._visitors = visitors
         self._group = group
         self._options = options or TlsOptions()

@@ -90,7 +90,7 @@ def check_batches(max_records: Any, max_wait: Any) -> None:
 
 
 def pair(key: Any) -> TopicPartition:
-    """Convert a (topic, number) pair to a TopicPartition."""
+    """Convert a (topic, number) pair to a TopicPartitionKey."""
     if isinstance(key, tuple | list) and len(key) == 2:
         topic, number = key
         if isinstance(topic, str) and is_whole(number):

@@ -6,14 +6,14 @@ from itertools import islice
 from operator import length_hint
 from typing import Any
 
-from ottla.log.batch.record_decoder import Columns
+from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.model import Offset
 
 from ..records import ConsumerRecord
-from .options import Partition
+from .options import PartitionState
 
 
-class Handout:
+class BatchIterator:
     """A batch whose records are being returned to the user. ``rows`` creates the remaining records on demand.
 
     For speed, nothing is counted per record. The iterator over the offsets shows the progress, and truncating the list
@@ -22,7 +22,7 @@ class Handout:
 
     __slots__ = ("_columns", "_left", "_next_offset", "_offsets", "_start", "partition", "rows")
 
-    def __init__(self, partition: Partition, columns: Columns, next_offset: Offset) -> None:
+    def __init__(self, partition: PartitionState, columns: DecodedColumns, next_offset: Offset) -> None:
         """Skip the records before the partition's position. This object determines the position from now on."""
         wanted = partition.position
         assert wanted is not None
@@ -62,7 +62,7 @@ class Handout:
             return None
         return ConsumerRecord(self.partition.topic, self.partition.number, *self._columns.row(taken))
 
-    def take(self, count: int) -> Columns:
+    def take(self, count: int) -> DecodedColumns:
         """Return the next ``count`` records as columns, or all that are left."""
         begin = self.taken
         end = min(begin + count, len(self._offsets))
@@ -85,7 +85,7 @@ class Handout:
 
 
 def _rows_from(
-    start: int, partition: Partition, columns: Columns, left: Iterator[int]
+    start: int, partition: PartitionState, columns: DecodedColumns, left: Iterator[int]
 ) -> Iterator[ConsumerRecord[Any, Any]]:
     """Iterate over the records from index ``start`` on. The columns are copied only if somebody iterates."""
     yield from columns.part(start).rows(ConsumerRecord, partition.topic, partition.number, offsets=left)

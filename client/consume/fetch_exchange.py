@@ -7,22 +7,23 @@ from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import AbortedRange, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from ottla.protocol.frames import split_batches
-from ottla.protocol.records import EARLIEST, AbortedRange, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.offsets import EARLIEST
 
-from ..cluster.connection import Answer, ConnectionLost
+from ..cluster.connection import ConnectionLost, ReceivedResponse
 from ..cluster.leader_timeout import answer_from_leader, begin
 from ..cluster.metadata import Cluster
 from ..errors import CorruptBatchError, OttlaError, error_for
-from .options import ConsumerOptions, Failed, Fetched, LogTruncated, Partition
-from .read_ahead import ReadAhead
+from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
+from .read_ahead import FetchBuffer
 
 METADATA_AGE_S = 30.0
 BEYOND_END_PAUSE_S = 0.5
 OUT_OF_RANGE_HINT = "Seek to another offset, set auto_offset_reset, or move the group's offsets: ottla group seek."
 
 
-class Source(NamedTuple):
+class FetchTarget(NamedTuple):
     """The broker to fetch from.
 
     ``rack`` is the consumer's rack if a follower may answer or the leader may name one, otherwise "".
@@ -32,7 +33,7 @@ class Source(NamedTuple):
     rack: str
 
 
-Asked = Sequence[tuple[Partition, int]]
+RequestedPartitions = Sequence[tuple[PartitionState, int]]
 """The partitions of a request, each with its generation at that time. Results for an older generation are ignored."""
 
 
@@ -46,10 +47,10 @@ class FetchExchange:
         self,
         cluster: Cluster,
         options: ConsumerOptions,
-        read_ahead: ReadAhead,
+        read_ahead: FetchBuffer,
         *,
-        mute: Callable[[Partition, float | None], None],
-        fail: Callable[[Partition, OttlaError], None],
+        mute: Callable[[PartitionState, float | None], None],
+        fail: Callable[[PartitionState, OttlaError], None],
     ) -> None:
         self._cluster = cluster
         self._options = options
@@ -58,7 +59,7 @@ class FetchExchange:
         self._fail = fail
         self.last_problem: OttlaError | None = None
 
-    async def ask(self, source: Source, asked: Asked, max_bytes: int) -> Answer:
+    async def ask(self, source: FetchTarget, asked: RequestedPartitions, max_bytes: int) -> ReceivedResponse:
         """Send one Fetch request and return the response. Raises ConnectionLost."""
         options = self._options
         request = FetchRequest(
@@ -81,7 +82,7 @@ class FetchExchange:
             timeout_s=options.max_wait_ms / 1000 + options.request_timeout_s,
         )
 
-    def _question(self, partition: Partition) -> FetchPartition:
+    def _question(self, partition: PartitionState) -> FetchPartition:
         leader = self._cluster.leader(*partition.target)
         assert partition.fetch_offset is not None
         return FetchPartition(
@@ -93,20 +94,20 @@ class FetchExchange:
             max_bytes=self._options.partition_bytes,
         )
 
-    def lost(self, source: Source, asked: Asked) -> None:
+    def lost(self, source: FetchTarget, asked: RequestedPartitions) -> None:
         """Handle a request that got no response: back off, or return from a follower to the leader."""
         for partition, generation in asked:
             if partition.generation == generation and not self._gave_up(partition, source.broker):
                 self._mute(partition, None)
 
-    def _gave_up(self, partition: Partition, broker: BrokerId) -> bool:
+    def _gave_up(self, partition: PartitionState, broker: BrokerId) -> bool:
         """Return to the leader for METADATA_AGE_S if ``broker`` is the follower being read. Returns whether it was."""
         if partition.replica != broker:
             return False
         partition.back_to_leader(self._cluster.clock.monotonic() + METADATA_AGE_S)
         return True
 
-    def accept(self, source: Source, asked: Asked, answer: Answer) -> OttlaError | None:
+    def accept(self, source: FetchTarget, asked: RequestedPartitions, answer: ReceivedResponse) -> OttlaError | None:
         """Apply a response to its partitions. Returns an error that a metadata refresh may resolve, or None.
 
         Raises ConnectionLost, BadFrame.
@@ -123,7 +124,7 @@ class FetchExchange:
         return problem
 
     def _accept_one(
-        self, source: Source, partition: Partition, result: FetchResult, part: memoryview
+        self, source: FetchTarget, partition: PartitionState, result: FetchResult, part: memoryview
     ) -> OttlaError | None:
         stable = result.last_stable_offset if self._options.committed else None
         if stable is not None or result.high_watermark is not None:
@@ -143,7 +144,7 @@ class FetchExchange:
             self._buffer(partition, part, result.aborted or ())
         return None
 
-    def _buffer(self, partition: Partition, part: memoryview, aborted: Sequence[AbortedRange]) -> None:
+    def _buffer(self, partition: PartitionState, part: memoryview, aborted: Sequence[AbortedRange]) -> None:
         partition.failures = 0
         where = partition.fetch_offset
         try:
@@ -155,7 +156,7 @@ class FetchExchange:
                     return
                 if self._options.check_crc:
                     batch.verify_crc()
-                self._read_ahead.add(Fetched(partition, partition.generation, batch, _is_aborted(batch, aborted)))
+                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, _is_aborted(batch, aborted)))
                 where = batch.next_offset
                 partition.fetched(batch)
         except CorruptBatch as error:
@@ -163,9 +164,9 @@ class FetchExchange:
                 f"{partition.key}: the batch at offset {where} is damaged: {error}.", hint="Seek past it to go on."
             )
             partition.failure = failure  # the batches before it are returned first
-            self._read_ahead.add(Failed(partition, partition.generation, failure))
+            self._read_ahead.add(FetchFailure(partition, partition.generation, failure))
 
-    def _refused(self, partition: Partition, result: FetchResult) -> OttlaError | None:
+    def _refused(self, partition: PartitionState, result: FetchResult) -> OttlaError | None:
         said = result.message or result.error.name
         error = error_for(result.error, said if said.startswith(f"{partition.key} ") else f"{partition.key}: {said}")
         if result.error is ErrorCode.OFFSET_OUT_OF_RANGE:
@@ -182,7 +183,7 @@ class FetchExchange:
         self._mute(partition, None)
         return error
 
-    def _out_of_range(self, partition: Partition, result: FetchResult, error: OttlaError) -> None:
+    def _out_of_range(self, partition: PartitionState, result: FetchResult, error: OttlaError) -> None:
         offset, log_start, start = partition.fetch_offset, result.log_start_offset, partition.start
         assert offset is not None
         never_read = isinstance(start, int) and offset == start and not partition.has_read
@@ -198,7 +199,7 @@ class FetchExchange:
             self._read_ahead.discard((partition,))
             partition.jump(None, self._options.auto_offset_reset)
 
-    def _diverged(self, partition: Partition, end_offset: Offset) -> None:
+    def _diverged(self, partition: PartitionState, end_offset: Offset) -> None:
         position = partition.position
         assert position is not None
         if end_offset >= position:

@@ -15,18 +15,18 @@ from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, Offset, TopicId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame
-from ottla.protocol.records import EARLIEST, OffsetResult
+from ottla.protocol.offsets import EARLIEST, OffsetResult
 
-from ..cluster.background_jobs import Jobs
+from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..errors import AuthenticationFailed, OttlaError, TopicNotFound
-from .fetch_exchange import METADATA_AGE_S, FetchExchange, Source
+from .fetch_exchange import METADATA_AGE_S, FetchExchange, FetchTarget
 from .offset_lookups import learn_ends
 from .offsets import list_offsets
-from .options import ConsumerOptions, Failed, Fetched, Partition, consumer_closed
-from .read_ahead import ReadAhead
+from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState, consumer_closed
+from .read_ahead import FetchBuffer
 
 log = logging.getLogger("ottla.client")
 
@@ -58,13 +58,13 @@ class Fetcher:
         self._cluster = cluster
         self._options = options
         self.skips_unreadable = options.skip_unreadable
-        self.partitions: dict[TopicPartition, Partition] = {}
+        self.partitions: dict[TopicPartition, PartitionState] = {}
         self.growing: dict[str, TopicId] = {}
-        self.read_ahead = ReadAhead()
+        self.read_ahead = FetchBuffer()
         self.memory: BatchMemory | None = None
         self._fetches_again = False  # the batch for which memory is reserved
         self._asked_bytes = 0
-        self._jobs = Jobs(self._schedule)
+        self._jobs = TaskSupervisor(self._schedule)
         self._exchange = FetchExchange(cluster, options, self.read_ahead, mute=self._mute, fail=self.fail)
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
@@ -76,7 +76,7 @@ class Fetcher:
 
     # --- partitions --------------------------------------------------------------------------------------------------
 
-    def add(self, partitions: Iterable[Partition]) -> None:
+    def add(self, partitions: Iterable[PartitionState]) -> None:
         """Start to fetch these partitions."""
         self.partitions.update({partition.key: partition for partition in partitions})
         self._schedule()
@@ -111,7 +111,7 @@ class Fetcher:
 
     # --- for the consumer --------------------------------------------------------------------------------------------
 
-    async def next(self, timeout_s: float | None) -> Fetched | None:
+    async def next(self, timeout_s: float | None) -> FetchedBatch | None:
         """Return the next batch, or None after ``timeout_s``.
 
         If a partition has failed, raises its error, on every call until the consumer seeks.
@@ -131,7 +131,7 @@ class Fetcher:
     async def _reserve(self, memory: BatchMemory) -> None:
         """Reserve memory for the next batch. A consumer that must wait drops its batches, and fetches them again."""
         item = self.read_ahead.peek()
-        if not isinstance(item, Fetched):
+        if not isinstance(item, FetchedBatch):
             if not self._fetches_again:
                 memory.release()
             return
@@ -145,12 +145,12 @@ class Fetcher:
             finally:
                 self.resume(partitions, held_back=True)
 
-    def _pop(self) -> Fetched | None:
+    def _pop(self) -> FetchedBatch | None:
         if self.closed:
             raise consumer_closed()
         self.check()
         item = self.read_ahead.pop()
-        if isinstance(item, Failed):
+        if isinstance(item, FetchFailure):
             raise item.error
         if item is not None:
             self._schedule()
@@ -160,7 +160,7 @@ class Fetcher:
                 raise partition.failure
         return None
 
-    def more_of(self, partition: Partition) -> Fetched | None:
+    def more_of(self, partition: PartitionState) -> FetchedBatch | None:
         """Return the next batch if it has arrived and is of this partition. Otherwise return None."""
         fetched = self.read_ahead.pop_of(partition)
         if fetched is not None:
@@ -194,13 +194,13 @@ class Fetcher:
         topics = ", ".join(sorted({key.topic for key in self.partitions}))
         return OttlaError(f"nothing arrived of {topics}.", code="OTTLA-REQUEST-TIMED-OUT", retriable=True)
 
-    def seek(self, partition: Partition, offset: Offset) -> None:
+    def seek(self, partition: PartitionState, offset: Offset) -> None:
         """Continue at ``offset``, and clear the partition's error."""
         self.read_ahead.discard((partition,))
         partition.jump(offset)
         self._schedule()
 
-    def cut(self, partition: Partition, offset: Offset) -> None:
+    def cut(self, partition: PartitionState, offset: Offset) -> None:
         """Fetch again from ``offset``, where the caller has cut off the current batch."""
         self.read_ahead.discard((partition,))
         partition.fetch_again(offset)
@@ -213,7 +213,7 @@ class Fetcher:
             partition.fetch_until = None if end is None else Offset(end)
         self._schedule()
 
-    def pause(self, partitions: Collection[Partition], *, held_back: bool = False) -> None:
+    def pause(self, partitions: Collection[PartitionState], *, held_back: bool = False) -> None:
         """Stop fetching these partitions, and drop their buffered batches to make room for others.
 
         ``held_back`` marks pauses of the SDK, which are independent of the user's.
@@ -226,7 +226,7 @@ class Fetcher:
             else:
                 partition.paused = True
 
-    def resume(self, partitions: Iterable[Partition], *, held_back: bool = False) -> None:
+    def resume(self, partitions: Iterable[PartitionState], *, held_back: bool = False) -> None:
         """Undo ``pause`` with the same ``held_back``."""
         for partition in partitions:
             if held_back:
@@ -235,12 +235,12 @@ class Fetcher:
                 partition.paused = False
         self._schedule()
 
-    def fail(self, partition: Partition, error: OttlaError) -> None:
+    def fail(self, partition: PartitionState, error: OttlaError) -> None:
         """Stop the partition with an error until the consumer seeks."""
         self.read_ahead.discard((partition,))
         partition.rewind()
         partition.failure = error
-        self.read_ahead.add(Failed(partition, partition.generation, error))
+        self.read_ahead.add(FetchFailure(partition, partition.generation, error))
 
     # --- scheduling --------------------------------------------------------------------------------------------------
 
@@ -255,7 +255,7 @@ class Fetcher:
             return
         try:
             now_s = self._cluster.clock.monotonic()
-            by_source: dict[Source, list[Partition]] = {}
+            by_source: dict[FetchTarget, list[PartitionState]] = {}
             wants_lookup = leaderless = False
             for partition in self.partitions.values():
                 if not self._is_open(partition, now_s):
@@ -282,17 +282,17 @@ class Fetcher:
             asyncio.get_running_loop().call_later(LONGEST_S, self._schedule)
             raise
 
-    def _source(self, partition: Partition, leader: BrokerId, now_s: float) -> Source:
+    def _source(self, partition: PartitionState, leader: BrokerId, now_s: float) -> FetchTarget:
         """Choose the broker to fetch from: the follower that the leader named, or the leader, which may name one."""
         near = partition.replica
         if near is not None and (now_s >= partition.replica_until_s or near == leader):
             partition.replica = near = None
         if near is not None and near in self._cluster.brokers:
-            return Source(near, self._options.rack)
-        return Source(leader, self._options.rack if now_s >= partition.replica_banned_until_s else "")
+            return FetchTarget(near, self._options.rack)
+        return FetchTarget(leader, self._options.rack if now_s >= partition.replica_banned_until_s else "")
 
     @staticmethod
-    def _is_open(partition: Partition, now_s: float) -> bool:
+    def _is_open(partition: PartitionState, now_s: float) -> bool:
         idle = partition.paused or partition.held or partition.fetching or partition.failure is not None
         return not idle and not partition.is_fetched and partition.muted_until_s <= now_s
 
@@ -353,13 +353,13 @@ class Fetcher:
             for state in known.partitions:
                 key = TopicPartition(topic, state.partition)
                 if key not in self.partitions:  # read new partitions from their beginning
-                    self.partitions[key] = Partition(topic, topic_id, state.partition, EARLIEST)
+                    self.partitions[key] = PartitionState(topic, topic_id, state.partition, EARLIEST)
 
     async def _learn_ends(self) -> None:
         await learn_ends(self._cluster, self.partitions.values(), self._options.committed)
 
     async def _look_up(self) -> None:
-        wanted: dict[tuple[TopicId, str], list[Partition]] = {}
+        wanted: dict[tuple[TopicId, str], list[PartitionState]] = {}
         for partition in self.partitions.values():
             if partition.lookup is not None and partition.failure is None:
                 wanted.setdefault((partition.target.topic_id, partition.lookup), []).append(partition)
@@ -379,7 +379,7 @@ class Fetcher:
                     self._looked_up(partition, answers[partition.number])
         self.read_ahead.news.set()
 
-    def _looked_up(self, partition: Partition, answer: OffsetResult | OttlaError) -> None:
+    def _looked_up(self, partition: PartitionState, answer: OffsetResult | OttlaError) -> None:
         if isinstance(answer, OffsetResult):
             partition.looked_up(answer.offset)
             return
@@ -389,7 +389,7 @@ class Fetcher:
         else:
             self.fail(partition, answer)
 
-    def _mute(self, partition: Partition, pause_s: float | None) -> None:
+    def _mute(self, partition: PartitionState, pause_s: float | None) -> None:
         if pause_s is None:
             pause_s = backoff_s(partition.failures, self._cluster.chance)
             partition.failures += 1
@@ -397,7 +397,7 @@ class Fetcher:
 
     # --- fetching ----------------------------------------------------------------------------------------------------
 
-    def _begin_fetch(self, source: Source, partitions: list[Partition]) -> None:
+    def _begin_fetch(self, source: FetchTarget, partitions: list[PartitionState]) -> None:
         options = self._options
         room = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._asked_bytes
         # A long poll at one broker must leave room for the others.
@@ -411,7 +411,7 @@ class Fetcher:
         asked = [(partition, partition.generation) for partition in partitions]
         self._jobs.start(f"fetch-{source.broker}", self._fetch(source, asked, max_bytes))
 
-    async def _fetch(self, source: Source, asked: list[tuple[Partition, int]], max_bytes: int) -> None:
+    async def _fetch(self, source: FetchTarget, asked: list[tuple[PartitionState, int]], max_bytes: int) -> None:
         try:
             answer = await self._exchange.ask(source, asked, max_bytes)
             problem = self._exchange.accept(source, asked, answer)

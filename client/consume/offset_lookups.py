@@ -3,17 +3,17 @@
 from collections.abc import Iterable
 
 from ottla.log.model import TopicId, TopicPartition
-from ottla.protocol.records import LATEST, OffsetResult
+from ottla.protocol.offsets import LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from .offsets import list_offsets
-from .options import Partition
+from .options import PartitionState
 
 
 async def look_up(
     cluster: Cluster,
-    partitions: Iterable[Partition],
+    partitions: Iterable[PartitionState],
     position: str,
     *,
     timeout_s: float,
@@ -38,7 +38,7 @@ async def look_up(
     return found
 
 
-async def learn_ends(cluster: Cluster, partitions: Iterable[Partition], committed: bool) -> None:
+async def learn_ends(cluster: Cluster, partitions: Iterable[PartitionState], committed: bool) -> None:
     """Update the high watermark of partitions that are not being fetched. On an error it keeps its old value."""
     idle = [partition for partition in partitions if not partition.fetching and partition.failure is None]
     for topic_id, members in _by_topic(idle).items():
@@ -50,8 +50,8 @@ async def learn_ends(cluster: Cluster, partitions: Iterable[Partition], committe
                 member.high_watermark = answer.offset
 
 
-def _by_topic(partitions: Iterable[Partition]) -> dict[TopicId, list[Partition]]:
-    found: dict[TopicId, list[Partition]] = {}
+def _by_topic(partitions: Iterable[PartitionState]) -> dict[TopicId, list[PartitionState]]:
+    found: dict[TopicId, list[PartitionState]] = {}
     for partition in partitions:
         found.setdefault(partition.target.topic_id, []).append(partition)
     return found

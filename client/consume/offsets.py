@@ -5,15 +5,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from ottla.log.model import BrokerId, TopicId
-from ottla.protocol.records import (
-    AT_TIME,
-    LATEST,
-    ErrorResponse,
-    ListOffsetsRequest,
-    ListOffsetsResponse,
-    OffsetQuery,
-    OffsetResult,
-)
+from ottla.protocol.offsets import AT_TIME, LATEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery, OffsetResult
+from ottla.protocol.records import ErrorResponse
 
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
@@ -23,7 +16,7 @@ from ..errors import OttlaError, error_for
 REQUEST_TIMEOUT_S = 5.0
 
 Result = TypeVar("Result")
-Answers = dict[int, OffsetResult | OttlaError]
+OffsetResults = dict[int, OffsetResult | OttlaError]
 
 
 async def list_offsets(
@@ -35,7 +28,7 @@ async def list_offsets(
     timeout_s: float,
     timestamp_ms: int | None = None,
     committed: bool = False,
-) -> Answers:
+) -> OffsetResults:
     """Look up the offset of each partition at ``position``, with retries for ``timeout_s``.
 
     ``position`` is ``earliest``, ``latest``, ``max_time``, or ``time`` with a ``timestamp_ms``. If ``committed`` is
@@ -43,7 +36,7 @@ async def list_offsets(
     partition's result is the error. The function itself raises nothing.
     """
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> Answers:
+    async def ask(broker: BrokerId, numbers: list[int]) -> OffsetResults:
         epochs = ((number, cluster.leader(topic_id, number)) for number in numbers)
         queries = [
             OffsetQuery(topic_id, number, position, None if leader is None else leader.epoch, timestamp_ms)
@@ -146,7 +139,7 @@ async def _ask_once(
     return answers
 
 
-async def _ask(cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool) -> Answers:
+async def _ask(cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool) -> OffsetResults:
     try:
         connection = await cluster.connection(broker, "main")
         request = ListOffsetsRequest(tuple(queries), committed)

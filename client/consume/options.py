@@ -8,7 +8,7 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicIdParti
 
 from ..errors import ConfigError, OttlaError
 from .arguments import check_flag, check_number, check_whole
-from .read_epochs import EpochTrail
+from .read_epochs import ReadEpochs
 
 
 class LogTruncated(OttlaError):
@@ -103,7 +103,7 @@ def check_name(what: str, name: str, length_max: int) -> None:
         raise ConfigError(f"{what} has {len(name)} characters.", hint=f"The maximum is {length_max}.")
 
 
-class Handout(Protocol):
+class CurrentBatch(Protocol):
     """The batch whose records are being returned to the user, as its partition sees it."""
 
     @property
@@ -118,7 +118,7 @@ class Handout(Protocol):
         """Return no more records of the batch."""
 
 
-class Partition:
+class PartitionState:
     """The read state of one partition.
 
     ``fetch_offset`` is the next offset to fetch. The records from ``position`` up to it are buffered. ``generation``
@@ -168,11 +168,11 @@ class Partition:
         self.lookup: str | None = start if isinstance(start, str) else None
         self._position: Offset | None = None if isinstance(start, str) else Offset(start)
         self.restart_at = self._position  # where to read again if the user's transaction is aborted
-        self.handout: Handout | None = None
+        self.handout: CurrentBatch | None = None
         self.fetch_offset = self._position
         self.fetch_until: Offset | None = None  # nobody wants the records from here on, for now
         self.last_epoch: LeaderEpoch | None = None  # of the record before ``fetch_offset``
-        self.trail = EpochTrail()
+        self.trail = ReadEpochs()
         self.generation = 0
         self.fetching = False
         self._has_read = False
@@ -277,18 +277,18 @@ class Partition:
         self.last_epoch = self.trail.go_to(offset)
 
 
-class Fetched(NamedTuple):
+class FetchedBatch(NamedTuple):
     """A fetched batch of a partition. Its records are not returned if ``is_aborted``."""
 
-    partition: Partition
+    partition: PartitionState
     generation: int
     batch: RecordBatch
     is_aborted: bool = False
 
 
-class Failed(NamedTuple):
+class FetchFailure(NamedTuple):
     """An error that ends a partition, to be raised after the batches before it."""
 
-    partition: Partition
+    partition: PartitionState
     generation: int
     error: OttlaError

@@ -7,7 +7,7 @@ from typing import Any
 
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.records import AT_TIME, EARLIEST, LATEST, OffsetResult
+from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, OttlaError, TopicNotFound
@@ -15,10 +15,10 @@ from ..records import ConsumerRecord
 from .arguments import check_offset, check_time, check_times, is_whole
 from .fetcher import Fetcher
 from .offsets import list_offsets, offsets_for_time
-from .options import ConsumerOptions, Partition
+from .options import ConsumerOptions, PartitionState
 
 
-class Places(ABC):
+class ConsumerPositions(ABC):
     """The part of ``Consumer`` that handles positions. ``Consumer`` sets the attributes."""
 
     topic: str
@@ -172,7 +172,7 @@ class Places(ABC):
             offsets[number] = answer.offset
         return offsets
 
-    def _partition(self, number: int) -> Partition:
+    def _partition(self, number: int) -> PartitionState:
         if not is_whole(number):
             raise ConfigError(f"a partition is {number!r:.100}.", hint="Give a partition number of the one topic.")
         found = self._fetcher.partitions.get(TopicPartition(self.topic, number))

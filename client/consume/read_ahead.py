@@ -4,26 +4,26 @@ import asyncio
 from collections import deque
 from collections.abc import Collection
 
-from .options import Failed, Fetched, Partition
+from .options import FetchedBatch, FetchFailure, PartitionState
 
-Item = Fetched | Failed
+PrefetchItem = FetchedBatch | FetchFailure
 
 
-class ReadAhead:
+class FetchBuffer:
     """A queue of batches and errors in the order of their arrival. ``news`` is set when an item is added."""
 
     def __init__(self) -> None:
-        self._items: deque[Item] = deque()
+        self._items: deque[PrefetchItem] = deque()
         self.news = asyncio.Event()
         self.buffered_bytes = 0
 
-    def add(self, item: Item) -> None:
+    def add(self, item: PrefetchItem) -> None:
         """Append a batch or an error, and wake the reader."""
         self._items.append(item)
         self._count(item, 1)
         self.news.set()
 
-    def pop(self) -> Item | None:
+    def pop(self) -> PrefetchItem | None:
         """Remove and return the next item, or None. Items of an older generation are skipped."""
         while self._items:
             item = self._items.popleft()
@@ -32,16 +32,16 @@ class ReadAhead:
                 return item
         return None
 
-    def peek(self) -> Item | None:
+    def peek(self) -> PrefetchItem | None:
         """Return the item that ``pop`` would return."""
         return next((item for item in self._items if item.generation == item.partition.generation), None)
 
-    def pop_of(self, partition: Partition) -> Fetched | None:
+    def pop_of(self, partition: PartitionState) -> FetchedBatch | None:
         """Remove and return the next item if it is a batch of this partition, or return None."""
         while self._items:
             item = self._items[0]
             if item.generation == item.partition.generation:
-                if item.partition is not partition or isinstance(item, Failed):
+                if item.partition is not partition or isinstance(item, FetchFailure):
                     return None
                 self._items.popleft()
                 self._count(item, -1)
@@ -49,9 +49,9 @@ class ReadAhead:
             self._count(self._items.popleft(), -1)
         return None
 
-    def discard(self, partitions: Collection[Partition]) -> None:
+    def discard(self, partitions: Collection[PartitionState]) -> None:
         """Drop all items of these partitions."""
-        kept: deque[Item] = deque()
+        kept: deque[PrefetchItem] = deque()
         for item in self._items:
             if item.partition in partitions:
                 self._count(item, -1)
@@ -70,7 +70,7 @@ class ReadAhead:
         self.news.clear()
         await self.news.wait()
 
-    def _count(self, item: Item, sign: int) -> None:
-        if isinstance(item, Fetched):
+    def _count(self, item: PrefetchItem, sign: int) -> None:
+        if isinstance(item, FetchedBatch):
             item.partition.buffered_bytes += sign * item.batch.size_bytes
             self.buffered_bytes += sign * item.batch.size_bytes

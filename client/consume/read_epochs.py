@@ -10,7 +10,7 @@ RUNS_MAX = 64
 """Epoch changes that are remembered. Records read before them have long been processed."""
 
 
-class EpochTrail:
+class ReadEpochs:
     """Maps offsets to leader epochs, for one partition.
 
     ``_runs`` has the first offset of each epoch, in rising order. The last epoch reaches to ``_end``.

@@ -13,9 +13,9 @@ from ottla.log.errors import CorruptBatch
 from ..errors import ConfigError, CorruptBatchError, OttlaError
 from ..records import ConsumerRecord, RecordColumns
 from ..serializers import AnyCodec, ClusterCodec, UndecodableRecord
-from .batch_iterator import Handout
+from .batch_iterator import BatchIterator
 from .fetcher import Fetcher
-from .options import Fetched
+from .options import FetchedBatch
 
 log = logging.getLogger("ottla.client")
 
@@ -65,7 +65,7 @@ class Decoding(NamedTuple):
             raise ConfigError(f"on_error is {self.on_error!r:.100}.", hint='Give "raise", "skip" or a function.')
 
 
-class Reader:
+class RecordReader:
     """Returns the records of a fetcher's batches, for one task at a time."""
 
     def __init__(self, fetcher: Fetcher, clock: Clock, decoding: Decoding) -> None:
@@ -77,7 +77,7 @@ class Reader:
         self._learns = decoding.learns
         self._unlearnt = False  # the current batch has schemas that are not known yet
         self._is_bare = self._plain  # the records of the current batch need no decoding
-        self._opened: Handout | None = None
+        self._opened: BatchIterator | None = None
         self._read_before = 0  # from earlier batches
         self.unreadable_records = 0  # of the batches that were skipped because of ``skip_unreadable``
 
@@ -87,7 +87,7 @@ class Reader:
         return self._read_before + (0 if self._opened is None else self._opened.taken)
 
     @property
-    def opened(self) -> Handout | None:
+    def opened(self) -> BatchIterator | None:
         """The batch whose records are being returned, or the last one."""
         return self._opened
 
@@ -106,7 +106,7 @@ class Reader:
         """Return the next record of the current batch, or None. Raises as ``here`` does."""
         return next(self.here(), None)
 
-    def _each_decoded(self, opened: Handout) -> Iterator[ConsumerRecord[Any, Any]]:
+    def _each_decoded(self, opened: BatchIterator) -> Iterator[ConsumerRecord[Any, Any]]:
         while (record := opened.peek()) is not None:
             made = self._decoded(record)
             next(opened.rows)
@@ -224,7 +224,7 @@ class Reader:
         except Exception:  # interceptors may raise anything
             return  # return the records so far; the next read raises the error again
 
-    def open(self, fetched: Fetched | None) -> None:
+    def open(self, fetched: FetchedBatch | None) -> None:
         """Decode a batch and make it the current one. Raises CorruptBatchError.
 
         Control batches and aborted ones are skipped.
@@ -249,7 +249,7 @@ class Reader:
                 return
             self._fetcher.fail(partition, failure)
             raise failure from error
-        handout = Handout(partition, columns, batch.next_offset)
+        handout = BatchIterator(partition, columns, batch.next_offset)
         if handout.peek() is None:
             partition.moved_to(batch.next_offset)
         else:

@@ -42,7 +42,7 @@ class Loop:
         return self.task is not None and not self.task.done()
 
 
-class OneReader:
+class ReaderGuard:
     """The guard of one consumer. Use it as a context manager around each wait for records.
 
     If ``may_be_taken`` is True, another task may be reading: call ``check`` before reading a record.

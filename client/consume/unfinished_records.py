@@ -132,7 +132,7 @@ _Current = tuple[ConsumerRecord[Any, Any] | None, Lease | None, int]
 """What the handler works on: a single record, or a lease and the index in it."""
 
 
-class InHand:
+class UnfinishedRecords:
     """The unfinished records of one consumer: either a single ``record`` or a lease.
 
     The consumer may replace ``record`` with the next one of the same batch. Before it reads anything else it must call

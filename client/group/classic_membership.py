@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
     JoinGroupRequest,
@@ -22,6 +21,7 @@ from ottla.protocol.groups import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.subscriptions import (
     MemberSubscription,
     decode_assignment,
@@ -32,14 +32,14 @@ from ottla.protocol.subscriptions import (
 
 from ..cluster.backoff import backoff_s
 from ..cluster.callbacks import CallbackFailed, failed
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import NOT_FOUND_PATIENCE_S
 from ..consume.fetch_exchange import METADATA_AGE_S
 from ..consume.subscription import Subscribed
 from ..errors import OttlaError, error_for
 from .assignors import Assignment, Assignor
-from .commits import Identity
-from .membership import Keys, Reader
+from .commits import MemberIdentity
+from .membership import PartitionNames, RebalanceListener
 
 PROTOCOL_TYPE = "consumer"
 HEARTBEAT_TIMEOUT_S = 5.0
@@ -54,7 +54,7 @@ EXPECTANT_S = 5.0
 
 It sends more heartbeats for so long, since nobody works on those partitions until it joins again.
 """
-NOTHING: Keys = frozenset()
+NOTHING: PartitionNames = frozenset()
 
 _ANEW = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
 
@@ -93,7 +93,11 @@ class ClassicMembership:
     """The Membership of a consumer in a classic group. It runs in one background task."""
 
     def __init__(
-        self, coordinator: GroupCoordinator, subscription: ClassicSubscription, subscribed: Subscribed, reader: Reader
+        self,
+        coordinator: GroupCoordinatorClient,
+        subscription: ClassicSubscription,
+        subscribed: Subscribed,
+        reader: RebalanceListener,
     ) -> None:
         self._coordinator = coordinator
         self._cluster = coordinator.cluster
@@ -103,21 +107,21 @@ class ClassicMembership:
         self._reader = reader
         self._member_id = ""
         self._generation: int | None = None
-        self._owned: Keys = NOTHING
-        self._beginning: Keys = NOTHING
+        self._owned: PartitionNames = NOTHING
+        self._beginning: PartitionNames = NOTHING
         self._owned_in: int | None = None  # the generation that assigned ``_owned``
         self._expects_until_s = -math.inf  # when it stops to expect partitions
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
-    def owned(self) -> Keys:
+    def owned(self) -> PartitionNames:
         """The partitions that this member owns."""
         return self._owned
 
-    def identity(self) -> Identity:
+    def identity(self) -> MemberIdentity:
         """Return the member id and generation for offset commits."""
-        return Identity(self._member_id, self._generation, self._about.instance_id, names_itself_in_fetch=False)
+        return MemberIdentity(self._member_id, self._generation, self._about.instance_id, names_itself_in_fetch=False)
 
     def start(self) -> None:
         """Start to join the group."""
@@ -188,12 +192,12 @@ class ClassicMembership:
 
     # --- partitions --------------------------------------------------------------------------------------------------
 
-    async def _revoke(self, keys: Keys) -> None:
+    async def _revoke(self, keys: PartitionNames) -> None:
         if keys:
             await self._reader.revoke(keys)
             self._owned -= keys
 
-    async def _take(self, assigned: Keys) -> None:
+    async def _take(self, assigned: PartitionNames) -> None:
         await self._revoke(self._owned - assigned)
         if gone := self._reader.outlived(self._owned):
             await self._reader.lose(gone)
@@ -291,7 +295,7 @@ class ClassicMembership:
 
     # --- joining -----------------------------------------------------------------------------------------------------
 
-    async def _join_and_sync(self) -> Keys:
+    async def _join_and_sync(self) -> PartitionNames:
         joined = await self._join()
         while joined.error is ErrorCode.MEMBER_ID_REQUIRED:  # KIP-394
             self._member_id = joined.member_id

@@ -5,8 +5,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ottla.log.model import LeaderEpoch, TopicId, TopicPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.committed_offsets import (
     CommitPartition,
     FetchedOffset,
     OffsetCommitRequest,
@@ -15,9 +14,10 @@ from ottla.protocol.groups import (
     OffsetFetchResponse,
     OffsetPartition,
 )
+from ottla.protocol.error_codes import ErrorCode
 
 from ..cluster.backoff import backoff_s
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..errors import OttlaError, error_for
 from ..metrics import Latencies
 
@@ -45,7 +45,7 @@ class CommitFailed(OttlaError):
     code = "OTTLA-COMMIT-FAILED"
 
 
-class Place(NamedTuple):
+class OffsetAndMetadata(NamedTuple):
     """A position to commit: the offset of the next record, the leader epoch of the last one, and the topic's id."""
 
     offset: int
@@ -54,7 +54,7 @@ class Place(NamedTuple):
     metadata: str = ""
 
 
-class Identity(NamedTuple):
+class MemberIdentity(NamedTuple):
     """The member that commits. ``epoch`` is its member epoch or generation, or None while it is in no group."""
 
     member_id: str
@@ -72,8 +72,8 @@ class Commits:
 
     def __init__(
         self,
-        coordinator: GroupCoordinator,
-        identity: Callable[[], Identity],
+        coordinator: GroupCoordinatorClient,
+        identity: Callable[[], MemberIdentity],
         owned: Callable[[], Collection[TopicPartition]],
         on_stale: Callable[[], None],
     ) -> None:
@@ -97,7 +97,9 @@ class Commits:
             self.stored.pop(key, None)
             self._tenures[key] = self._tenures.get(key, 0) + 1
 
-    def commit(self, places: Mapping[TopicPartition, Place], *, timeout_s: float) -> Coroutine[Any, Any, None]:
+    def commit(
+        self, places: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
+    ) -> Coroutine[Any, Any, None]:
         """Commit positions, with retries for at most ``timeout_s``.
 
         Partitions that the member has not owned without a break since this call are left out. Raises CommitFailed or
@@ -106,7 +108,7 @@ class Commits:
         return self._commit(places, {key: self._tenures.get(key, 0) for key in places}, timeout_s)
 
     async def _commit(
-        self, places: Mapping[TopicPartition, Place], tenures: dict[TopicPartition, int], timeout_s: float
+        self, places: Mapping[TopicPartition, OffsetAndMetadata], tenures: dict[TopicPartition, int], timeout_s: float
     ) -> None:
         began_s = self._cluster.clock.monotonic()
         deadline_s = began_s + timeout_s
@@ -132,7 +134,7 @@ class Commits:
                 await asyncio.sleep(pause_s)
                 attempt += 1
 
-    async def _commit_once(self, places: Mapping[TopicPartition, Place]) -> None:
+    async def _commit_once(self, places: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         who = self._identity()
         if who.epoch is None:
             raise CommitFailed("this consumer is currently not in the group.", hint="It is joining again.")
@@ -205,7 +207,9 @@ class Commits:
 class NoCommits(Commits):
     """The ``Commits`` of a consumer without a group. It stores nothing and finds nothing."""
 
-    def commit(self, places: Mapping[TopicPartition, Place], *, timeout_s: float) -> Coroutine[Any, Any, None]:
+    def commit(
+        self, places: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
+    ) -> Coroutine[Any, Any, None]:
         """Do nothing."""
         return self._nothing()
 

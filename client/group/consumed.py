@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.committed_offsets import TransactionOf
 
-from ..cluster.coordinator import GroupCoordinator
-from ..consume.options import Partition, consumer_closed
+from ..cluster.coordinator import GroupCoordinatorClient
+from ..consume.options import PartitionState, consumer_closed
 from ..errors import CommitUnknown
-from .commits import CommitFailed, Identity, Place
+from .commits import CommitFailed, MemberIdentity, OffsetAndMetadata
 from .transaction_offsets import commit_in_transaction
 
 if TYPE_CHECKING:
@@ -25,13 +25,13 @@ class Consumed:
     """
 
     def __init__(
-        self, parts: "GroupPartitions", coordinator: GroupCoordinator, fail: Callable[[Exception], object]
+        self, parts: "GroupPartitions", coordinator: GroupCoordinatorClient, fail: Callable[[Exception], object]
     ) -> None:
         self.fail = fail
         self._parts = parts
         self._coordinator = coordinator
         self.up_to: dict[TopicPartition, int] = {}  # see ``Transaction.consumed_up_to``
-        self._places: dict[TopicPartition, Place] = {}
+        self._places: dict[TopicPartition, OffsetAndMetadata] = {}
         self._over = asyncio.Event()
 
     def note_places(self) -> bool:
@@ -48,14 +48,14 @@ class Consumed:
                 continue
             offset = min(offset, self.up_to.get(key, offset))
             if parts.commits.stored.get(key) != offset:
-                self._places[key] = Place(offset, partition.trail.before(offset), partition.target.topic_id)
+                self._places[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
         return bool(self._places)
 
     async def commit(self, transaction: TransactionOf, *, patience_s: float) -> None:
         """Commit these positions as part of the transaction. Raises OttlaError."""
         await commit_in_transaction(self._coordinator, transaction, self._places, self._member, patience_s=patience_s)
 
-    def _member(self) -> Identity:
+    def _member(self) -> MemberIdentity:
         member = self._parts.membership.identity()
         if member.epoch is None:
             raise CommitFailed("this consumer is currently not in the group.", hint="It is joining again.")
@@ -98,7 +98,7 @@ class Consumed:
         self._parts.end(ended)
         self._end()
 
-    def _position(self, partition: Partition) -> int | None:
+    def _position(self, partition: PartitionState) -> int | None:
         unseen = self._parts.hand.unseen(partition.key)
         return partition.position if unseen is None else unseen
 

@@ -11,20 +11,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    JOIN_EPOCH,
-    LEAVE_EPOCH,
-    STATIC_LEAVE_EPOCH,
+from ottla.protocol.consumer_groups import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_fields import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
 
 from ..errors import OttlaError, error_for
 
-Partitions = frozenset[TopicIdPartition]
-NOTHING: Partitions = frozenset()
+PartitionSet = frozenset[TopicIdPartition]
+NOTHING: PartitionSet = frozenset()
 
 FENCING = frozenset({ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID})
 """Errors that mean that the group has removed this member. Its partitions are lost, and it joins again."""
@@ -38,24 +36,24 @@ killed member (45 s by default). If the other member is still there after it, it
 class Revoke:
     """Stop reading these partitions, and commit their finished records."""
 
-    partitions: Partitions
+    partitions: PartitionSet
 
 
 @dataclass(frozen=True, slots=True)
 class Assign:
     """Start reading these partitions."""
 
-    partitions: Partitions
+    partitions: PartitionSet
 
 
 @dataclass(frozen=True, slots=True)
 class Lose:
     """Drop these partitions without a commit, which would be refused since others already own them."""
 
-    partitions: Partitions
+    partitions: PartitionSet
 
 
-Step = Revoke | Assign | Lose
+RebalanceStep = Revoke | Assign | Lose
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +70,7 @@ class Subscription:
     pattern: str | None = None
 
 
-class GroupMember:
+class MemberStateMachine:
     """A member of a KIP-848 group.
 
     ``epoch`` is its member epoch, or None while it is not in the group. ``failure`` is the fatal error after which it
@@ -94,8 +92,8 @@ class GroupMember:
         self._incarnation = 0  # rises when the member is fenced; responses to earlier requests are ignored
         self._asked: int | None = None
         self._says_all = True
-        self._owned_said: Partitions | None = None
-        self._step: Step | None = None
+        self._owned_said: PartitionSet | None = None
+        self._step: RebalanceStep | None = None
         self._lost = False
         self._left = False
         self._introduced = False
@@ -133,7 +131,7 @@ class GroupMember:
         self._says_all = False
         return request
 
-    def _held(self) -> Partitions:
+    def _held(self) -> PartitionSet:
         return self.owned | self._step.partitions if isinstance(self._step, Assign) else self.owned
 
     def _introduction(self, epoch: int, owned: tuple[TopicPartitions, ...]) -> ConsumerGroupHeartbeatRequest:
@@ -236,7 +234,7 @@ class GroupMember:
 
     # --- partitions --------------------------------------------------------------------------------------------------
 
-    def next_step(self) -> Step | None:
+    def next_step(self) -> RebalanceStep | None:
         """Return the next change of partitions to carry out, or None if one is running or none is needed."""
         if self._step is not None or self._left:
             return None
@@ -248,13 +246,13 @@ class GroupMember:
             self._step = Assign(assigned)
         return self._step
 
-    def still_wanted(self, step: Step) -> bool:
+    def still_wanted(self, step: RebalanceStep) -> bool:
         """Return whether a running step is still valid. The target may change while a slow Assign runs."""
         if isinstance(step, Assign):
             return not self._left and not self._lost and step.partitions <= self._target
         return not self._left
 
-    def done(self, step: Step, partitions: Iterable[TopicIdPartition], now_s: float) -> None:
+    def done(self, step: RebalanceStep, partitions: Iterable[TopicIdPartition], now_s: float) -> None:
         """Note that the step is done for these of its partitions."""
         assert step is self._step
         self._step = None
@@ -271,7 +269,7 @@ class GroupMember:
             self.hurry(now_s)
 
 
-def _by_topic(partitions: Partitions) -> tuple[TopicPartitions, ...]:
+def _by_topic(partitions: PartitionSet) -> tuple[TopicPartitions, ...]:
     topics: dict[TopicId, list[int]] = {}
     for topic_id, number in sorted(partitions):
         topics.setdefault(topic_id, []).append(number)

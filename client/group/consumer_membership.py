@@ -7,16 +7,16 @@ from typing import Any
 
 from ottla.log.environment.chance import new_id
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
-from ottla.protocol.groups import ConsumerGroupHeartbeatResponse
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
 
 from ..cluster.backoff import backoff_s
 from ..cluster.callbacks import CallbackFailed
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..consume.subscription import Subscribed
 from ..errors import OttlaError
-from .commits import Identity
-from .consumer_member import Assign, GroupMember, Lose, Partitions, Revoke, Step, Subscription
-from .membership import Keys, Reader
+from .commits import MemberIdentity
+from .consumer_member import Assign, Lose, MemberStateMachine, PartitionSet, RebalanceStep, Revoke, Subscription
+from .membership import PartitionNames, RebalanceListener
 
 HEARTBEAT_TIMEOUT_S = 5.0
 LEAVE_TIMEOUT_S = 2.0
@@ -29,27 +29,31 @@ class ConsumerMembership:
     """
 
     def __init__(
-        self, coordinator: GroupCoordinator, subscription: Subscription, subscribed: Subscribed, reader: Reader
+        self,
+        coordinator: GroupCoordinatorClient,
+        subscription: Subscription,
+        subscribed: Subscribed,
+        reader: RebalanceListener,
     ) -> None:
         self._subscribed = subscribed
         self._coordinator = coordinator
         self._cluster = coordinator.cluster
         self._subscription = subscription
         self._reader = reader
-        self._member = GroupMember(new_id(self._cluster.chance), subscription, self._cluster.clock.monotonic())
+        self._member = MemberStateMachine(new_id(self._cluster.chance), subscription, self._cluster.clock.monotonic())
         self._names: dict[TopicId, str] = {}
         self._news = asyncio.Event()  # wakes the heartbeats
         self._work = asyncio.Event()  # wakes the task for partitions
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
-    def owned(self) -> Keys:
+    def owned(self) -> PartitionNames:
         """The partitions that this member owns."""
         return self._keys(self._member.owned)
 
-    def identity(self) -> Identity:
+    def identity(self) -> MemberIdentity:
         """Return the member id and epoch for offset commits."""
-        return Identity(self._member.member_id, self._member.epoch, self._subscription.instance_id)
+        return MemberIdentity(self._member.member_id, self._member.epoch, self._subscription.instance_id)
 
     def start(self) -> None:
         """Start to join the group."""
@@ -134,7 +138,7 @@ class ConsumerMembership:
             self._member.done(step, partitions, self._cluster.clock.monotonic())
             self._news.set()
 
-    async def _carry_out(self, step: Step) -> Partitions:
+    async def _carry_out(self, step: RebalanceStep) -> PartitionSet:
         match step:
             case Revoke(partitions):
                 await self._reader.revoke(self._keys(partitions))
@@ -144,7 +148,7 @@ class ConsumerMembership:
                 return await self._assign(step, partitions)
         return step.partitions
 
-    async def _assign(self, step: Assign, partitions: Partitions) -> Partitions:
+    async def _assign(self, step: Assign, partitions: PartitionSet) -> PartitionSet:
         """Start the partitions whose topic names and committed offsets are available. Returns the started ones.
 
         It retries until at least one has started or the target assignment has changed.
@@ -159,7 +163,7 @@ class ConsumerMembership:
             attempt += 1
         return frozenset()
 
-    async def _named(self, partitions: Partitions) -> dict[TopicPartition, TopicIdPartition]:
+    async def _named(self, partitions: PartitionSet) -> dict[TopicPartition, TopicIdPartition]:
         if any(target.topic_id not in self._names for target in partitions):
             with contextlib.suppress(OttlaError):
                 await self._subscribed.look()
@@ -173,5 +177,5 @@ class ConsumerMembership:
             if target.topic_id in self._names
         }
 
-    def _keys(self, partitions: Partitions) -> Keys:
+    def _keys(self, partitions: PartitionSet) -> PartitionNames:
         return frozenset(TopicPartition(self._names[target.topic_id], target.partition) for target in partitions)

@@ -6,28 +6,28 @@ from typing import Protocol
 from ottla.log.model import TopicPartition
 
 from ..errors import OttlaError
-from .commits import Identity
+from .commits import MemberIdentity
 
-Keys = frozenset[TopicPartition]
+PartitionNames = frozenset[TopicPartition]
 
 
-class Reader(Protocol):
+class RebalanceListener(Protocol):
     """The consumer as its membership sees it. The membership awaits each call before the next."""
 
-    async def revoke(self, keys: Keys) -> None:
+    async def revoke(self, keys: PartitionNames) -> None:
         """Stop reading these partitions, wait for the handler to finish their records, and commit."""
 
-    async def assign(self, keys: Keys) -> Keys:
+    async def assign(self, keys: PartitionNames) -> PartitionNames:
         """Start reading these partitions. Returns those that were started; the membership retries the others."""
         ...
 
-    async def lose(self, keys: Keys) -> None:
+    async def lose(self, keys: PartitionNames) -> None:
         """Drop these partitions at once, because others own them already."""
 
     async def give_up(self) -> None:
         """Release all partitions after a callback failed. Waits for the handler, but calls no more callbacks."""
 
-    def outlived(self, keys: Keys) -> Keys:
+    def outlived(self, keys: PartitionNames) -> PartitionNames:
         """Return those partitions whose topic was deleted and created again since they were started."""
         ...
 
@@ -43,7 +43,7 @@ class Membership(Protocol):
         """The partitions that this member owns and may commit."""
         ...
 
-    def identity(self) -> Identity:
+    def identity(self) -> MemberIdentity:
         """Return the member's current id and epoch."""
         ...
 

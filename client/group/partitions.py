@@ -6,19 +6,19 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 
 from ottla.log.model import Offset, TopicPartition
-from ottla.protocol.records import EARLIEST
+from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.callbacks import CallbackFailed
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..consume.fetcher import Fetcher
-from ..consume.options import ConsumerOptions, Partition, consumer_closed
-from ..consume.reader import Decoding, Reader
-from ..consume.unfinished_records import InHand
+from ..consume.options import ConsumerOptions, PartitionState, consumer_closed
+from ..consume.reader import Decoding, RecordReader
+from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import OttlaError
-from .commits import CommitFailed, Commits, NoCommits, Place
+from .commits import CommitFailed, Commits, NoCommits, OffsetAndMetadata
 from .consumed import Consumed
-from .membership import Keys, Membership, Reader as PartitionReader
+from .membership import Membership, PartitionNames, RebalanceListener
 from .options import GroupOptions, OnPartitions
 
 LATE_S = 2.0
@@ -30,11 +30,11 @@ LEFT_MARGIN = 0.9
 in_callback: ContextVar[bool] = ContextVar("in_callback", default=False)
 """Whether the current code runs in a rebalance callback. The handler's current record is not finished then."""
 
-Join = Callable[[GroupCoordinator, PartitionReader], Membership]
+MakeMembership = Callable[[GroupCoordinatorClient, RebalanceListener], Membership]
 
 
 class GroupPartitions:
-    """The partitions of one group consumer. It is the Reader that the consumer's membership controls.
+    """The partitions of one group consumer. It is the RecordReader that the consumer's membership controls.
 
     ``start`` is the initial position of partitions without a committed offset.
     """
@@ -46,16 +46,16 @@ class GroupPartitions:
         start: str,
         options: ConsumerOptions,
         group_options: GroupOptions,
-        join: Join,
+        join: MakeMembership,
         decoding: Decoding,
     ) -> None:
         self._cluster = cluster
         self._start = start
         self._options = group_options
         self.fetcher = Fetcher(cluster, options)
-        self.reader = Reader(self.fetcher, cluster.clock, decoding)
-        self.hand = InHand(cluster.clock)
-        self._coordinator = coordinator = GroupCoordinator(cluster, group or "")
+        self.reader = RecordReader(self.fetcher, cluster.clock, decoding)
+        self.hand = UnfinishedRecords(cluster.clock)
+        self._coordinator = coordinator = GroupCoordinatorClient(cluster, group or "")
         self.membership = join(coordinator, self)
         self._in_group = group is not None
         self.commits = (Commits if self._in_group else NoCommits)(
@@ -85,14 +85,14 @@ class GroupPartitions:
             self._slow = True
             self.fetcher.pause(self._settled(), held_back=True)
 
-    def _settled(self) -> list[Partition]:
+    def _settled(self) -> list[PartitionState]:
         return [partition for key, partition in self.fetcher.partitions.items() if key not in self._in_transit]
 
     # --- commits -----------------------------------------------------------------------------------------------------
 
-    def finished(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, Place]:
+    def finished(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions after the finished records of these partitions, without those already committed."""
-        places: dict[TopicPartition, Place] = {}
+        places: dict[TopicPartition, OffsetAndMetadata] = {}
         for key in sorted(keys):
             partition = self.fetcher.partitions.get(key)
             if partition is None or partition.position is None:
@@ -100,7 +100,7 @@ class GroupPartitions:
             offset = self.hand.first_of(key)
             offset = partition.position if offset is None else offset
             if self.commits.stored.get(key) != offset:
-                places[key] = Place(offset, partition.trail.before(offset), partition.target.topic_id)
+                places[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
         return places
 
     async def commit_forever(self) -> None:
@@ -120,7 +120,7 @@ class GroupPartitions:
             if self.auto_commit:
                 await self.try_commit(self.finished(self.fetcher.partitions), options.commit_timeout_s)
 
-    async def try_commit(self, places: dict[TopicPartition, Place], timeout_s: float) -> None:
+    async def try_commit(self, places: dict[TopicPartition, OffsetAndMetadata], timeout_s: float) -> None:
         """Commit in the background, without raising errors.
 
         The next commit covers the same records. If there is none, the next owner reads them again.
@@ -159,7 +159,7 @@ class GroupPartitions:
 
     # --- calls of the membership -------------------------------------------------------------------------------------
 
-    async def assign(self, keys: Keys) -> Keys:
+    async def assign(self, keys: PartitionNames) -> PartitionNames:
         """Start these partitions at their committed offsets. Returns those that were started."""
         if not keys:
             return keys
@@ -172,12 +172,12 @@ class GroupPartitions:
             return frozenset()
         if self._cluster.clock.monotonic() - asked_s > LATE_S:
             return frozenset()
-        begun: list[Partition] = []
+        begun: list[PartitionState] = []
         for key in sorted(keys):
             known = self._cluster.known_topic(key.topic)
             if known is None or known.topic_id is None:
                 continue
-            partition = Partition(key.topic, known.topic_id, key.partition, self._start)
+            partition = PartitionState(key.topic, known.topic_id, key.partition, self._start)
             found = committed.get(key)
             if found is not None and found.offset is not None and found.topic_id in (None, known.topic_id):
                 partition.begin_at(found.offset, found.leader_epoch)  # even if the log no longer reaches it
@@ -194,7 +194,7 @@ class GroupPartitions:
         self.fetcher.resume(begun, held_back=True)
         return started
 
-    async def revoke(self, keys: Keys) -> None:
+    async def revoke(self, keys: PartitionNames) -> None:
         """Release these partitions, after the handler has finished their records."""
         await self._finish(keys)
         await self.tell(self._options.on_revoked, keys)  # may commit, so unfinished records still count
@@ -208,7 +208,7 @@ class GroupPartitions:
         self.hand.lose(keys)
         self._let_go(keys)
 
-    async def _finish(self, keys: Keys) -> None:
+    async def _finish(self, keys: PartitionNames) -> None:
         options = self._options
         partitions = [self.fetcher.partitions[key] for key in sorted(keys)]
         self._in_transit |= keys
@@ -222,7 +222,7 @@ class GroupPartitions:
         places = self.finished(keys) if self.auto_commit else {}
         await self.try_commit(places, options.commit_timeout_s)
 
-    async def lose(self, keys: Keys) -> None:
+    async def lose(self, keys: PartitionNames) -> None:
         """Drop these partitions at once, because others own them already."""
         if self.consumed is not None and keys:
             self.consumed.fail(CommitFailed("the group has given partitions to others before the transaction ended."))
@@ -231,7 +231,7 @@ class GroupPartitions:
         self._let_go(keys)
         await self.tell(self._options.on_lost, keys)
 
-    def outlived(self, keys: Keys) -> Keys:
+    def outlived(self, keys: PartitionNames) -> PartitionNames:
         """Return those partitions whose topic was deleted and created again with another id."""
 
         def is_another(key: TopicPartition) -> bool:
@@ -241,14 +241,14 @@ class GroupPartitions:
 
         return frozenset(filter(is_another, keys))
 
-    def take_back(self, partitions: list[Partition]) -> None:
+    def take_back(self, partitions: list[PartitionState]) -> None:
         """Take back decoded records that the handler has not seen, so that they are read again."""
         unseen = self.hand.take_back([partition.key for partition in partitions])
         behind = [self.fetcher.partitions[key] for key in unseen]
         for partition in behind:
             self.fetcher.seek(partition, Offset(unseen[partition.key]))
 
-    def _let_go(self, keys: Keys) -> None:
+    def _let_go(self, keys: PartitionNames) -> None:
         self.fetcher.remove(keys)
         self._in_transit -= keys
         self.commits.let_go(keys)
@@ -269,7 +269,7 @@ class GroupPartitions:
             self.fetcher.check()
 
     @staticmethod
-    async def tell(callback: OnPartitions | None, keys: Keys) -> None:
+    async def tell(callback: OnPartitions | None, keys: PartitionNames) -> None:
         """Call a user callback, if it is set and there are partitions to report."""
         if callback is None or not keys:
             return

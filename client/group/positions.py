@@ -5,27 +5,27 @@ from collections.abc import Iterable, Mapping
 
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.log_ends import with_plain_end
-from ottla.protocol.records import AT_TIME, EARLIEST, LATEST
+from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 
 from ..cluster.metadata import Cluster
 from ..consume.arguments import by_pair, check_offset, check_times, pair
 from ..consume.fetcher import Fetcher
 from ..consume.offset_lookups import look_up
-from ..consume.options import ConsumerOptions, NotAssigned, Partition
-from ..consume.unfinished_records import InHand
+from ..consume.options import ConsumerOptions, NotAssigned, PartitionState
+from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import ConfigError
-from .commits import Place
+from .commits import OffsetAndMetadata
 from .partitions import GroupPartitions
 
 
-class GroupPlaces(ABC):
+class GroupPositions(ABC):
     """The part of ``GroupConsumer`` that handles positions. ``GroupConsumer`` sets the attributes."""
 
     _cluster: Cluster
     _options: ConsumerOptions
     _parts: GroupPartitions
     _fetcher: Fetcher
-    _hand: InHand
+    _hand: UnfinishedRecords
 
     @abstractmethod
     def _check_open(self) -> None:
@@ -40,7 +40,7 @@ class GroupPlaces(ABC):
         """Return the offset of the next record, or None while it is being looked up."""
         return self._position(self._partition(topic, partition))
 
-    def _position(self, partition: Partition) -> int | None:
+    def _position(self, partition: PartitionState) -> int | None:
         unseen = self._hand.unseen(partition.key)
         return partition.position if unseen is None else unseen
 
@@ -107,7 +107,7 @@ class GroupPlaces(ABC):
         return {key: offset for key, offset in found.items() if offset is not None}
 
     async def _ask(
-        self, partitions: Iterable[Partition], position: str, timestamp_ms: int | None
+        self, partitions: Iterable[PartitionState], position: str, timestamp_ms: int | None
     ) -> dict[TopicPartition, int | None]:
         options = self._options
         return await look_up(
@@ -119,11 +119,11 @@ class GroupPlaces(ABC):
             committed=options.committed,
         )
 
-    def _named(self, keys: tuple[tuple[str, int], ...]) -> list[Partition]:
+    def _named(self, keys: tuple[tuple[str, int], ...]) -> list[PartitionState]:
         self._check_open()
         return [self._partition(*pair(key)) for key in keys or self._fetcher.partitions]
 
-    def _partition(self, topic: str, partition: int) -> Partition:
+    def _partition(self, topic: str, partition: int) -> PartitionState:
         self._check_open()
         found = self._fetcher.partitions.get(pair((topic, partition)))
         if found is None:
@@ -133,13 +133,13 @@ class GroupPlaces(ABC):
         return found
 
 
-def topic_id_of(consumer: GroupPlaces, topic: str, partition: int) -> str:
+def topic_id_of(consumer: GroupPositions, topic: str, partition: int) -> str:
     """Return the id of the topic from which a group consumer reads an assigned partition. Raises NotAssigned."""
     return consumer._partition(topic, partition).target.topic_id
 
 
 async def fetch_commits(
-    consumer: GroupPlaces, keys: Iterable[tuple[str, int]]
+    consumer: GroupPositions, keys: Iterable[tuple[str, int]]
 ) -> dict[tuple[str, int], tuple[int, str]]:
     """Return the committed offset and metadata of assigned partitions, unless they name another topic id."""
     found = await consumer._parts.commits.fetch(map(pair, keys))
@@ -150,44 +150,44 @@ async def fetch_commits(
     }
 
 
-async def fetch_topic_metadata(consumer: GroupPlaces, topic: str, partitions: int) -> list[str]:
+async def fetch_topic_metadata(consumer: GroupPositions, topic: str, partitions: int) -> list[str]:
     """Return the metadata of the group's commits in a topic, also for the partitions of other members."""
     found = await consumer._parts.commits.fetch(pair((topic, number)) for number in range(partitions))
     return [commit.metadata for commit in found.values() if commit.offset is not None]
 
 
-def stable_offsets(consumer: GroupPlaces) -> dict[tuple[str, int], int | None]:
+def stable_offsets(consumer: GroupPositions) -> dict[tuple[str, int], int | None]:
     """Return the last stable offsets of the partitions in which an open transaction hides records."""
     return {key: found.high_watermark for key, found in consumer._fetcher.partitions.items() if found.is_unstable}
 
 
-async def commit_with_metadata(consumer: GroupPlaces, commits: Mapping[tuple[str, int], tuple[int, str]]) -> None:
+async def commit_with_metadata(consumer: GroupPositions, commits: Mapping[tuple[str, int], tuple[int, str]]) -> None:
     """Commit an offset and its metadata for assigned partitions. Raises what ``GroupConsumer.commit`` raises."""
     places = {}
     for key, (offset, metadata) in commits.items():
         found = consumer._partition(*key)
-        places[found.key] = Place(offset, found.trail.before(offset), found.target.topic_id, metadata)
+        places[found.key] = OffsetAndMetadata(offset, found.trail.before(offset), found.target.topic_id, metadata)
     await consumer._parts.commits.commit(places, timeout_s=consumer._options.request_timeout_s)
 
 
-def finished_offsets(consumer: GroupPlaces, keys: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
+def finished_offsets(consumer: GroupPositions, keys: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
     """Return the offsets that an automatic commit would store for these partitions."""
     return {key: place.offset for key, place in consumer._parts.finished(map(pair, keys)).items()}
 
 
-def has_backlog(consumer: GroupPlaces) -> bool:
+def has_backlog(consumer: GroupPositions) -> bool:
     """Return whether the partitions of a group consumer have records that it has not returned, or that is unknown."""
     return any(
         found.failures or found.lag(consumer._position(found)) != 0 for found in consumer._fetcher.partitions.values()
     )
 
 
-def has_unfinished(consumer: GroupPlaces) -> bool:
+def has_unfinished(consumer: GroupPositions) -> bool:
     """Return whether a group consumer has returned records that are not finished, or collects some for a batch."""
     return any(consumer._hand.first_of(key) is not None for key in consumer._fetcher.partitions)
 
 
-def is_at_end(consumer: GroupPlaces, topic: str, partition: int) -> bool:
+def is_at_end(consumer: GroupPositions, topic: str, partition: int) -> bool:
     """Return whether a group consumer has handed out all records of a partition.
 
     That is not so if its last fetch has failed, or an open transaction hides records.

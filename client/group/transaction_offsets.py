@@ -14,18 +14,18 @@ from ottla.protocol.committed_offsets import (
 from ottla.protocol.error_codes import ErrorCode
 
 from ..cluster.backoff import backoff_s
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..errors import OttlaError, error_for
-from .commits import ATTEMPT_S, OLD_EPOCH, Identity, Place
+from .commits import ATTEMPT_S, OLD_EPOCH, MemberIdentity, OffsetAndMetadata
 
 _TOPIC_GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID})
 
 
 async def commit_in_transaction(
-    coordinator: GroupCoordinator,
+    coordinator: GroupCoordinatorClient,
     transaction: TransactionOf,
-    places: Mapping[TopicPartition, Place],
-    member: Callable[[], Identity] = lambda: Identity("", None),
+    places: Mapping[TopicPartition, OffsetAndMetadata],
+    member: Callable[[], MemberIdentity] = lambda: MemberIdentity("", None),
     *,
     patience_s: float,
 ) -> None:

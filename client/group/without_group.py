@@ -10,29 +10,29 @@ from ..cluster.metadata import Cluster
 from ..consume.fetch_exchange import METADATA_AGE_S
 from ..consume.subscription import Subscribed
 from ..errors import OttlaError
-from .commits import Identity
-from .membership import Keys, Reader
+from .commits import MemberIdentity
+from .membership import PartitionNames, RebalanceListener
 
 
-class AloneMembership:
+class StandaloneMembership:
     """A Membership without a coordinator. It assigns all partitions of the topics, including future ones."""
 
-    def __init__(self, cluster: Cluster, subscribed: Subscribed, reader: Reader) -> None:
+    def __init__(self, cluster: Cluster, subscribed: Subscribed, reader: RebalanceListener) -> None:
         self._cluster = cluster
         self._subscribed = subscribed
         self._reader = reader
-        self._owned: Keys = frozenset()
+        self._owned: PartitionNames = frozenset()
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
-    def owned(self) -> Keys:
+    def owned(self) -> PartitionNames:
         """All partitions that are being read."""
         return self._owned
 
-    def identity(self) -> Identity:
+    def identity(self) -> MemberIdentity:
         """Return the identity of a consumer that is in no group."""
-        return Identity("", None)
+        return MemberIdentity("", None)
 
     def start(self) -> None:
         """Start to follow the topics."""
@@ -79,7 +79,7 @@ class AloneMembership:
                 async with asyncio.timeout(METADATA_AGE_S):
                     await self._news.wait()
 
-    def _wanted(self) -> Keys:
+    def _wanted(self) -> PartitionNames:
         known = ((name, self._cluster.known_topic(name)) for name in self._subscribed.topics)
         return frozenset(
             TopicPartition(name, state.partition)
@@ -88,7 +88,7 @@ class AloneMembership:
             for state in found.partitions
         )
 
-    async def _take(self, wanted: Keys) -> None:
+    async def _take(self, wanted: PartitionNames) -> None:
         if gone := (self._owned - wanted) | self._reader.outlived(self._owned):
             self._owned -= gone
             await self._reader.lose(gone)

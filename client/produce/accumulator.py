@@ -22,11 +22,11 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Generic
 
-from ottla.log.batch.records import SEQUENCE_COUNT, Header
+from ottla.log.batch.batch_format import SEQUENCE_COUNT, Header
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 
 from ..errors import BufferFull
-from .batch import RECORD_OVERHEAD_BYTES, Batch, Limits, PartitionQueue, WaiterT
+from .batch import RECORD_OVERHEAD_BYTES, BatchLimits, PartitionQueue, PendingBatch, WaiterT
 from .encoded_columns import EncodedColumns
 
 REMEMBERED_BATCHES = 5
@@ -45,14 +45,14 @@ class Accumulator(Generic[WaiterT]):
     unresolved batches.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: BatchLimits) -> None:
         self.limits = limits
         self.identity: ProducerIdAndEpoch | None = None
         self.buffered_bytes = 0
         self.last_number = 0
         self._flush_to = 0  # batches up to this number do not linger
         self._queues: dict[TopicIdPartition, PartitionQueue[WaiterT]] = {}
-        self._unresolved: dict[int, Batch[WaiterT]] = {}
+        self._unresolved: dict[int, PendingBatch[WaiterT]] = {}
 
     # --- adding records ----------------------------------------------------------------------------------------------
 
@@ -60,7 +60,7 @@ class Accumulator(Generic[WaiterT]):
         """Return whether a record of ``size`` bytes fits into the partition's open batch."""
         return self.open_batch(target, size, batch_bytes_max) is not None
 
-    def open_batch(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> Batch[WaiterT] | None:
+    def open_batch(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> PendingBatch[WaiterT] | None:
         """Return the partition's open batch, or None if a record of ``size`` bytes needs a new one.
 
         A batch without room for the record is closed: it need not linger, even if the record joins another partition.
@@ -88,7 +88,7 @@ class Accumulator(Generic[WaiterT]):
 
     def join(
         self,
-        batch: Batch[WaiterT],
+        batch: PendingBatch[WaiterT],
         key: bytes | None,
         value: bytes | None,
         headers: Sequence[Header],
@@ -124,7 +124,7 @@ class Accumulator(Generic[WaiterT]):
     ) -> int:
         """Add the records from index ``start`` on to one batch, as many as fit. The caller has checked the room.
 
-        Returns the index of the next record. ``ends`` is that of ``Batch.extend``.
+        Returns the index of the next record. ``ends`` is that of ``PendingBatch.extend``.
         """
         batch = self.open_batch(target, columns.sizes[start], batch_bytes_max)
         if batch is None:
@@ -162,10 +162,10 @@ class Accumulator(Generic[WaiterT]):
         self._begin(begun)
         return True
 
-    def _new_batch(self, target: TopicIdPartition, now_s: float) -> Batch[WaiterT]:
-        return Batch(self.last_number + 1, target, now_s, self.limits.compression, self.limits.transactional)
+    def _new_batch(self, target: TopicIdPartition, now_s: float) -> PendingBatch[WaiterT]:
+        return PendingBatch(self.last_number + 1, target, now_s, self.limits.compression, self.limits.transactional)
 
-    def _begin(self, batch: Batch[WaiterT]) -> None:
+    def _begin(self, batch: PendingBatch[WaiterT]) -> None:
         queue = self._queues.get(batch.target)
         if queue is None:
             queue = self._queues[batch.target] = PartitionQueue(batch.target)
@@ -218,12 +218,12 @@ class Accumulator(Generic[WaiterT]):
 
     def drain(
         self, now_s: float, max_bytes: int, is_wanted: Callable[[TopicIdPartition], bool]
-    ) -> list[Batch[WaiterT]]:
+    ) -> list[PendingBatch[WaiterT]]:
         """Return the next ready batch of each wanted partition, up to ``max_bytes`` in total, or a single larger one.
 
         The batches are in flight until ``succeeded``, ``retry``, ``refused_for_gap`` or ``give_up`` is called for them.
         """
-        taken: list[Batch[WaiterT]] = []
+        taken: list[PendingBatch[WaiterT]] = []
         room = max_bytes
         for target in [target for target in self._queues if is_wanted(target)]:
             queue = self._queues[target]
@@ -238,7 +238,7 @@ class Accumulator(Generic[WaiterT]):
             self._queues[target] = self._queues.pop(target)  # moves it to the end, so that all get their turn
         return taken
 
-    def _next(self, queue: PartitionQueue[WaiterT], now_s: float) -> Batch[WaiterT] | None:
+    def _next(self, queue: PartitionQueue[WaiterT], now_s: float) -> PendingBatch[WaiterT] | None:
         if queue.muted_until_s > now_s or queue.is_empty or queue.must_wait:
             return None
         in_flight = queue.in_flight
@@ -267,7 +267,7 @@ class Accumulator(Generic[WaiterT]):
             return queue.identity
         return None if queue.sent else self.identity
 
-    def _send(self, queue: PartitionQueue[WaiterT], batch: Batch[WaiterT]) -> None:
+    def _send(self, queue: PartitionQueue[WaiterT], batch: PendingBatch[WaiterT]) -> None:
         if queue.waiting and queue.waiting[0] is batch:
             if self.limits.idempotent:
                 self._number(queue, batch)
@@ -281,7 +281,7 @@ class Accumulator(Generic[WaiterT]):
         batch.attempts += 1
         queue.in_flight += 1
 
-    def _number(self, queue: PartitionQueue[WaiterT], batch: Batch[WaiterT]) -> None:
+    def _number(self, queue: PartitionQueue[WaiterT], batch: PendingBatch[WaiterT]) -> None:
         identity = self._identity_for(queue)
         assert identity is not None
         if queue.identity != identity:
@@ -291,7 +291,7 @@ class Accumulator(Generic[WaiterT]):
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    def succeeded(self, batch: Batch[WaiterT]) -> bool:
+    def succeeded(self, batch: PendingBatch[WaiterT]) -> bool:
         """Note that the batch was stored. Returns False if it was given up before."""
         if batch.number not in self._unresolved:
             return False
@@ -301,7 +301,7 @@ class Accumulator(Generic[WaiterT]):
         self._resolve(queue, batch)
         return True
 
-    def retry(self, batch: Batch[WaiterT], *, maybe_stored: bool, until_s: float) -> None:
+    def retry(self, batch: PendingBatch[WaiterT], *, maybe_stored: bool, until_s: float) -> None:
         """Schedule a retry of the batch after a retriable error, not before ``until_s``."""
         if batch.number not in self._unresolved:
             return
@@ -311,7 +311,7 @@ class Accumulator(Generic[WaiterT]):
             queue.failures += 1
         queue.muted_until_s = max(queue.muted_until_s, until_s)
 
-    def refused_for_gap(self, batch: Batch[WaiterT], *, until_s: float) -> bool:
+    def refused_for_gap(self, batch: PendingBatch[WaiterT], *, until_s: float) -> bool:
         """Handle OUT_OF_ORDER_SEQUENCE_NUMBER or UNKNOWN_PRODUCER_ID. Returns whether the batch will be sent again.
 
         If an earlier batch is unresolved, the batch is retried after it, otherwise with a new producer id. The result
@@ -336,7 +336,7 @@ class Accumulator(Generic[WaiterT]):
         queue.waiting.insert(behind, batch)
         return True
 
-    def give_up(self, batch: Batch[WaiterT]) -> bool:
+    def give_up(self, batch: PendingBatch[WaiterT]) -> bool:
         """Abandon the batch. Returns False if it was already resolved."""
         if batch.number not in self._unresolved:
             return False
@@ -349,13 +349,13 @@ class Accumulator(Generic[WaiterT]):
         return True
 
     @property
-    def in_flight(self) -> list[Batch[WaiterT]]:
+    def in_flight(self) -> list[PendingBatch[WaiterT]]:
         """The batches that were drained and have no outcome yet, oldest first."""
         return [batch for batch in self._unresolved.values() if batch.in_flight]
 
-    def expire(self, now_s: float) -> list[Batch[WaiterT]]:
+    def expire(self, now_s: float) -> list[PendingBatch[WaiterT]]:
         """Give up all batches older than the delivery timeout, and return them."""
-        expired: list[Batch[WaiterT]] = []
+        expired: list[PendingBatch[WaiterT]] = []
         for batch in self._unresolved.values():  # oldest first
             if now_s < batch.begun_s + self.limits.delivery_timeout_s:
                 break
@@ -373,7 +373,7 @@ class Accumulator(Generic[WaiterT]):
         queue = self._queues.get(target)
         return queue is not None and not queue.is_empty
 
-    def move(self, old: TopicIdPartition, new: TopicIdPartition) -> list[Batch[WaiterT]]:
+    def move(self, old: TopicIdPartition, new: TopicIdPartition) -> list[PendingBatch[WaiterT]]:
         """Move the batches of a deleted partition to the one that replaces it, in order.
 
         While some are in flight, nothing moves. Returns the batches that were given up, because the deleted partition
@@ -399,7 +399,7 @@ class Accumulator(Generic[WaiterT]):
         queue.waiting.clear()
         return seen
 
-    def give_up_partition(self, target: TopicIdPartition) -> list[Batch[WaiterT]]:
+    def give_up_partition(self, target: TopicIdPartition) -> list[PendingBatch[WaiterT]]:
         """Give up all batches of a deleted partition, and return them."""
         queue = self._queues.get(target)
         batches = [] if queue is None else [*queue.sent, *queue.waiting]
@@ -408,7 +408,7 @@ class Accumulator(Generic[WaiterT]):
         self._queues.pop(target, None)
         return batches
 
-    def give_up_all(self) -> list[Batch[WaiterT]]:
+    def give_up_all(self) -> list[PendingBatch[WaiterT]]:
         """Give up all batches because the producer closes, and return them."""
         batches = list(self._unresolved.values())
         for batch in batches:
@@ -420,7 +420,7 @@ class Accumulator(Generic[WaiterT]):
         queue = self._queues.get(target)
         return 0 if queue is None else queue.failures
 
-    def _landed(self, batch: Batch[WaiterT]) -> PartitionQueue[WaiterT]:
+    def _landed(self, batch: PendingBatch[WaiterT]) -> PartitionQueue[WaiterT]:
         queue = self._queues[batch.target]
         assert batch.in_flight
         batch.in_flight = False
@@ -434,7 +434,7 @@ class Accumulator(Generic[WaiterT]):
         if queue.identity == self.identity:
             self.identity = None  # other partitions keep using it, but this one needs a new one
 
-    def _resolve(self, queue: PartitionQueue[WaiterT], batch: Batch[WaiterT]) -> None:
+    def _resolve(self, queue: PartitionQueue[WaiterT], batch: PendingBatch[WaiterT]) -> None:
         batch.is_closed = True
         if batch in queue.sent:
             queue.sent.remove(batch)

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from itertools import compress, repeat
 from typing import Any, Generic, TypeVar
 
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import HEADER_SIZE, Header
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import HEADER_SIZE, BatchBuilder, Header
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 
 from .encoded_columns import EncodedColumns
@@ -25,7 +26,7 @@ WaiterT = TypeVar("WaiterT")
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class BatchLimits:
     """The producer's limits for batches. ``linger_s`` is how long a batch waits for more records.
 
     With ``grows``, a batch may have twice as many bytes for each batch of its partition that is on its way.
@@ -42,7 +43,7 @@ class Limits:
     grows: bool = False
 
 
-class Batch(Generic[WaiterT]):
+class PendingBatch(Generic[WaiterT]):
     """A record batch of one partition.
 
     ``waiters`` has one object for each record, to report its outcome to. Of records that were added together only the
@@ -182,8 +183,8 @@ class PartitionQueue(Generic[WaiterT]):
     """The undelivered batches of one partition, and the state of its sequence numbers."""
 
     target: TopicIdPartition
-    waiting: deque[Batch[WaiterT]] = field(default_factory=deque)
-    sent: list[Batch[WaiterT]] = field(default_factory=list)
+    waiting: deque[PendingBatch[WaiterT]] = field(default_factory=deque)
+    sent: list[PendingBatch[WaiterT]] = field(default_factory=list)
     in_flight: int = 0
     identity: ProducerIdAndEpoch | None = None
     has_gap: bool = False  # a batch was given up, so ``identity`` must not be used for new ones

@@ -5,13 +5,13 @@ from itertools import repeat
 from operator import add, is_
 from typing import Any, NamedTuple, TypeVar
 
-from ottla.log.batch.records import Header
+from ottla.log.batch.batch_format import Header
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ConfigError, RequestFailed
 from ..records import TEN_DIGITS, why_no_timestamp
 from ..serializers import Unframed, encode_with
-from .encoding import Encoding, HeadersLike, OutgoingRecord, content_size, header_list, header_size
+from .encoding import HeadersLike, OutgoingRecord, RecordEncoding, content_size, header_list, header_size
 
 T = TypeVar("T")
 
@@ -61,7 +61,9 @@ class EncodedColumns(NamedTuple):
         )
 
 
-def encode_columns(encoding: Encoding | None, given: OutgoingColumns, now_ms: Callable[[], int]) -> EncodedColumns:
+def encode_columns(
+    encoding: RecordEncoding | None, given: OutgoingColumns, now_ms: Callable[[], int]
+) -> EncodedColumns:
     """Apply interceptors and codecs, and check all records.
 
     Raises UnencodableRecord, INVALID_TIMESTAMP, TypeError, ValueError, and what an interceptor raises.
@@ -116,7 +118,7 @@ def _is_shared(headers: Sequence[HeadersLike]) -> bool:
 
 
 def _intercepted(
-    encoding: Encoding,
+    encoding: RecordEncoding,
     given: OutgoingColumns,
     values: list[Any],
     keys: list[Any] | None,

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from ottla.log.batch.records import Header
+from ottla.log.batch.batch_format import Header
 
 from ..cluster.callbacks import failed, name_of
 from ..serializers import AnyCodec
@@ -26,7 +26,7 @@ OnSend = Callable[[OutgoingRecord], OutgoingRecord]
 """An interceptor. The producer sends the record that it returns. ``send`` raises what it raises."""
 
 
-class Encoding(NamedTuple):
+class RecordEncoding(NamedTuple):
     """A producer's codecs and interceptors. A codec of None leaves the bytes as they are."""
 
     key: AnyCodec | None = None

@@ -2,19 +2,19 @@
 
 from collections.abc import Sequence
 
-from ..metrics import Tally
-from .open_transaction import OpenTransaction
-from .outcome import Waiter
+from ..metrics import ProducerCounters
+from .open_transaction import CurrentTransaction
+from .outcome import SendWaiter
 
 
-class Failures:
+class FailureReporter:
     """Resolves the futures of records that were not stored, and counts them."""
 
-    def __init__(self, tally: Tally, transaction: OpenTransaction | None = None) -> None:
+    def __init__(self, tally: ProducerCounters, transaction: CurrentTransaction | None = None) -> None:
         self._tally = tally
         self._transaction = transaction
 
-    def report(self, futures: Sequence[Waiter | None], error: Exception) -> None:
+    def report(self, futures: Sequence[SendWaiter | None], error: Exception) -> None:
         """Fail these futures. None stands for a record whose outcome another future reports.
 
         In a transaction they all get its first error.

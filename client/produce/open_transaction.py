@@ -22,7 +22,7 @@ _REFUSED_AGAIN = {
 """Errors of records that would be refused again in another transaction."""
 
 
-class OpenTransaction:
+class CurrentTransaction:
     """An open transaction. After its first error it can only be aborted.
 
     ``failure`` is that error. ``on_failure`` is called once, when it happens.

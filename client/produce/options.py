@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from ottla.log.batch.compression import Compression
-from ottla.protocol.records import ACKS_ALL, ACKS_LEADER, ACKS_NONE
+from ottla.protocol.produce import ACKS_ALL, ACKS_LEADER, ACKS_NONE
 
 from ..errors import ConfigError
 from ..limits import SECONDS_MAX
-from .batch import Limits
+from .batch import BatchLimits
 from .partitioner import Partitioner, partition_for_key
 
 NUMBERS = ("batch_size", "buffer_bytes", "max_in_flight", "delivery_timeout_s", "request_timeout_s", "linger_ms")
@@ -85,10 +85,10 @@ class ProducerOptions:
             limit = "not be negative" if name == "linger_ms" else "be above 0"
             raise ConfigError(f"{name} is {value}.", hint=f"It must {limit}.")
 
-    def limits(self) -> Limits:
+    def limits(self) -> BatchLimits:
         """Return the limits for the accumulator."""
         in_flight_max = self.max_in_flight if self.is_idempotent or self.acks_number == ACKS_NONE else 1
-        return Limits(
+        return BatchLimits(
             batch_bytes=self.batch_size,
             buffer_bytes=self.buffer_bytes,
             linger_s=self.linger_ms / 1000,

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 
-class Outcome:
+class SharedResult:
     """The common outcome of records in one or more batches. Each batch has it as the waiter of one record.
 
     ``future`` gets the result once all batches are stored, or the first error.
@@ -16,7 +16,7 @@ class Outcome:
         self.future = future
         self._left = 0
 
-    def wait_for_another(self) -> "Outcome":
+    def wait_for_another(self) -> "SharedResult":
         """Wait for one more batch."""
         self._left += 1
         return self
@@ -40,5 +40,5 @@ class Outcome:
         return self.future.exception()
 
 
-Waiter = asyncio.Future[Any] | Outcome
+SendWaiter = asyncio.Future[Any] | SharedResult
 """The object to which a producer reports the outcome of a record."""

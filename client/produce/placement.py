@@ -5,10 +5,11 @@ from collections import defaultdict, deque
 from itertools import accumulate
 from typing import Any, NamedTuple
 
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES, Header
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import MAX_DECOMPRESSED_BYTES, BatchBuilder, Header
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.records import TopicMetadata
+from ottla.protocol.metadata import TopicMetadata
 
 from ..cluster.metadata import Cluster
 from ..errors import RecordTooLarge, TopicNotFound
@@ -16,7 +17,7 @@ from .accumulator import Accumulator
 from .batch import RECORD_OVERHEAD_BYTES, smallest_batch_bytes
 from .encoded_columns import EncodedColumns
 from .options import ProducerOptions
-from .outcome import Outcome, Waiter
+from .outcome import SendWaiter, SharedResult
 from .partitioner import StickyChoice
 from .recent_keys import RecentKeys
 from .sender import ProducerBatch
@@ -25,7 +26,7 @@ MAX_MESSAGE_BYTES = 1_048_588
 """Kafka's default max.message.bytes: 1 MiB plus the overhead of a batch."""
 
 
-class Record(NamedTuple):
+class EncodedRecord(NamedTuple):
     """An encoded record that is ready for a batch. ``size`` counts its key, value and headers in bytes."""
 
     key: bytes | None
@@ -37,7 +38,7 @@ class Record(NamedTuple):
     future: asyncio.Future[Any]
 
     @property
-    def waiters(self) -> list[Waiter | None]:
+    def waiters(self) -> list[SendWaiter | None]:
         """The waiter of each record."""
         return [self.future]
 
@@ -47,14 +48,14 @@ class Record(NamedTuple):
         return self.size + RECORD_OVERHEAD_BYTES
 
 
-class Records(NamedTuple):
+class EncodedRecords(NamedTuple):
     """Encoded records that are sent together."""
 
     columns: EncodedColumns
-    outcome: Outcome
+    outcome: SharedResult
 
     @property
-    def waiters(self) -> list[Waiter | None]:
+    def waiters(self) -> list[SendWaiter | None]:
         """The waiter of each record. Only the last record has one."""
         return [*[None] * (len(self.columns.sizes) - 1), self.outcome]
 
@@ -64,7 +65,7 @@ class Records(NamedTuple):
         return sum(self.columns.sizes) + RECORD_OVERHEAD_BYTES * len(self.columns.sizes)
 
 
-class Topic:
+class ProducerTopic:
     """The state of a topic that the producer has sent records to.
 
     ``staged`` has the records that wait for the topic's metadata, in order. ``open`` is the batch that records without
@@ -79,12 +80,12 @@ class Topic:
         self.metadata: TopicMetadata | None = None
         self.open: ProducerBatch | None = None
         self.open_bytes = 0  # the size up to which they may join it
-        self.seen: Layout | None = None
-        self.staged: deque[Record | Records] = deque()
+        self.seen: TopicLayout | None = None
+        self.staged: deque[EncodedRecord | EncodedRecords] = deque()
         self.opening: asyncio.Task[None] | None = None
 
 
-class Layout(NamedTuple):
+class TopicLayout(NamedTuple):
     """The metadata of a topic that the producer needs for every record.
 
     ``targets`` is indexed by partition number.
@@ -101,7 +102,7 @@ class Placement:
     ``names`` and ``counts`` have the name and the number of partitions of each topic by its id.
     """
 
-    def __init__(self, cluster: Cluster, options: ProducerOptions, accumulator: Accumulator[Waiter]) -> None:
+    def __init__(self, cluster: Cluster, options: ProducerOptions, accumulator: Accumulator[SendWaiter]) -> None:
         self._cluster = cluster
         self._options = options
         self._accumulator = accumulator
@@ -109,7 +110,7 @@ class Placement:
         self.counts: dict[str, int] = {}
         self._recent_keys = RecentKeys(options.partitioner)
 
-    def append(self, topic: Topic, layout: Layout, record: Record) -> bool:
+    def append(self, topic: ProducerTopic, layout: TopicLayout, record: EncodedRecord) -> bool:
         """Add a record to a batch. Returns whether the sender must be woken.
 
         Raises RecordTooLarge, TopicNotFound, BufferFull, and what a partitioner raises.
@@ -134,7 +135,7 @@ class Placement:
             batch_bytes_max=layout.max_message_bytes,
         )
 
-    def extend(self, topic: Topic, layout: Layout, records: Records) -> None:
+    def extend(self, topic: ProducerTopic, layout: TopicLayout, records: EncodedRecords) -> None:
         """Add all records to batches, or none of them. The sender must be woken. Raises as ``append`` does."""
         self._accumulator.check_room(records.cost)
         if smallest_batch_bytes(records.columns.largest) > layout.max_message_bytes:
@@ -158,7 +159,7 @@ class Placement:
                     batch_bytes_max=layout.max_message_bytes,
                 )
 
-    def _by_partition(self, layout: Layout, records: Records) -> dict[int | None, EncodedColumns]:
+    def _by_partition(self, layout: TopicLayout, records: EncodedRecords) -> dict[int | None, EncodedColumns]:
         """Return the records by partition. None is for those without a key."""
         columns = records.columns
         if columns.partition is not None or columns.keys is None:
@@ -171,24 +172,26 @@ class Placement:
             places[number].append(index)
         return {number: columns.only(indices) for number, indices in places.items()}
 
-    def _choose(self, topic: Topic, layout: Layout, size: int) -> int:
+    def _choose(self, topic: ProducerTopic, layout: TopicLayout, size: int) -> int:
         """Choose the partition of a record without a key."""
         return topic.sticky.choose(
             layout.available,
             lambda number: self._accumulator.has_room(layout.targets[number], size, layout.max_message_bytes),
         )
 
-    def _check_sizes(self, records: Records, limit: int) -> None:
+    def _check_sizes(self, records: EncodedRecords, limit: int) -> None:
         """Check the records that only fit if they are compressed. Raises RecordTooLarge."""
         _, _, values, keys, headers, timestamps_ms, sizes, *_ = records.columns
         for index, size in enumerate(sizes):
             if smallest_batch_bytes(size) > limit:
                 key = None if keys is None else keys[index]
                 some = () if headers is None else headers[index]
-                record = Record(key, values[index], some, None, timestamps_ms[index], size, records.outcome.future)
+                record = EncodedRecord(
+                    key, values[index], some, None, timestamps_ms[index], size, records.outcome.future
+                )
                 self._check_compressed(record, limit)
 
-    def _check_compressed(self, record: Record, limit: int) -> None:
+    def _check_compressed(self, record: EncodedRecord, limit: int) -> None:
         """Check a record that only fits if it is compressed, as brokers measure the stored batch.
 
         Raises RecordTooLarge.
@@ -201,7 +204,7 @@ class Placement:
         if size > limit or codec is Compression.NONE:
             raise RecordTooLarge(size, limit)
 
-    def layout(self, topic: Topic) -> Layout | None:
+    def layout(self, topic: ProducerTopic) -> TopicLayout | None:
         """Return the topic's layout from the newest cached metadata, or None if the topic is unknown."""
         metadata = self._cluster.known_topic(topic.name)
         if metadata is topic.metadata:
@@ -213,7 +216,7 @@ class Placement:
         configured = metadata.configs.get("max.message.bytes", "")
         max_bytes = int(configured) if configured.isascii() and configured.isdigit() else MAX_MESSAGE_BYTES
         led = tuple(state.partition for state in metadata.partitions if state.leader is not None)
-        topic.seen = Layout(
+        topic.seen = TopicLayout(
             tuple(TopicIdPartition(metadata.topic_id, number) for number in numbers),
             led or tuple(numbers),
             max_bytes,
@@ -242,5 +245,5 @@ class Placement:
         return TopicIdPartition(known.topic_id, target.partition)
 
 
-def _no_partition(topic: Topic, layout: Layout, chosen: int) -> TopicNotFound:
+def _no_partition(topic: ProducerTopic, layout: TopicLayout, chosen: int) -> TopicNotFound:
     return TopicNotFound(f"{topic.name} has partitions 0 to {len(layout.targets) - 1}, not {chosen}.")

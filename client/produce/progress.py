@@ -9,7 +9,7 @@ from ..errors import BufferFull, DeliveryTimeout
 T = TypeVar("T")
 
 
-class Progress:
+class DeliveryProgress:
     """Wakes everything that waits for batches to be resolved."""
 
     def __init__(self) -> None:

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from ..serializers import Unframed
-from .placement import Record, Records
+from .placement import EncodedRecord, EncodedRecords
 
 
-async def framed(record: Record | Records) -> Record | Records:
+async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | EncodedRecords:
     """Return the record, or several, ready for a batch. Raises OttlaError if there is no id for a schema."""
-    if isinstance(record, Record):
+    if isinstance(record, EncodedRecord):
         if type(record.value) is not Unframed and type(record.key) is not Unframed:
             return record
         key, value = await _one(record.key), await _one(record.value)

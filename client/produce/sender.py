@@ -11,10 +11,9 @@ from collections.abc import Callable
 from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerId, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.produce import NO_REPLICA
-from ottla.protocol.records import (
+from ottla.protocol.produce import (
     ACKS_NONE,
-    ErrorResponse,
+    NO_REPLICA,
     InitProducerIdRequest,
     InitProducerIdResponse,
     ProducePartition,
@@ -22,17 +21,18 @@ from ottla.protocol.records import (
     ProduceResponse,
     ProduceResult,
 )
+from ottla.protocol.records import ErrorResponse
 
-from ..cluster.background_jobs import Jobs
+from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
 from ..cluster.leader_timeout import Writing, answer_from_leader, begin
 from ..cluster.metadata import Cluster
 from ..errors import AuthenticationFailed, DeliveryTimeout, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator
-from .batch import Batch
-from .open_transaction import OpenTransaction
-from .outcome import Waiter
+from .batch import PendingBatch
+from .open_transaction import CurrentTransaction
+from .outcome import SendWaiter
 
 log = logging.getLogger("ottla.client")
 
@@ -45,7 +45,7 @@ METADATA_AGE_S = 30.0
 METADATA_AGE_UNANSWERED_S = 2.0
 """The maximum age of metadata with acks=0, where no response can report a new leader."""
 
-ProducerBatch = Batch[Waiter]
+ProducerBatch = PendingBatch[SendWaiter]
 
 _NEVER_STORED = frozenset(
     {
@@ -71,7 +71,7 @@ class Sender:
     def __init__(
         self,
         cluster: Cluster,
-        accumulator: Accumulator[Waiter],
+        accumulator: Accumulator[SendWaiter],
         *,
         acks: int,
         request_timeout_s: float,
@@ -80,7 +80,7 @@ class Sender:
         successor: Callable[[TopicIdPartition], TopicIdPartition | None],
         on_stored: Callable[[ProducerBatch, int | None, int | None], None],
         on_failed: Callable[[ProducerBatch, OttlaError], None],
-        transaction: OpenTransaction | None = None,
+        transaction: CurrentTransaction | None = None,
         wait_for_space: bool = True,
     ) -> None:
         self._wait_for_space = wait_for_space
@@ -99,7 +99,7 @@ class Sender:
         self._logged = False  # whether one of them was logged
         self._slots: dict[BrokerId, asyncio.Semaphore] = {}
         self._carried: set[int] = set()  # the batches that a running task handles
-        self._jobs = Jobs(self.wake)
+        self._jobs = TaskSupervisor(self.wake)
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._refreshed_s = cluster.clock.monotonic()

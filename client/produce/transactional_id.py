@@ -20,7 +20,7 @@ from ottla.protocol.transactions import (
 )
 
 from ..cluster.backoff import backoff_s
-from ..cluster.coordinator import GroupCoordinator, TransactionCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient, TransactionCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..consume.options import check_name
 from ..errors import CommitUnknown, ConfigError, Fenced, OttlaError, TransactionAborted, error_for
@@ -48,9 +48,9 @@ class TransactionalId:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
         self.is_busy = False
-        self.groups: dict[str, GroupCoordinator] = {}  # of the offsets that its transactions commit
+        self.groups: dict[str, GroupCoordinatorClient] = {}  # of the offsets that its transactions commit
         self._cluster = cluster
-        self._coordinator = TransactionCoordinator(cluster, name)
+        self._coordinator = TransactionCoordinatorClient(cluster, name)
         self._identity: ProducerIdAndEpoch | None = None
         self._timeout_ms = 0
         # The end of the last transaction, until its answer has come. Only then ``_identity`` may begin another one.

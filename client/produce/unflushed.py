@@ -4,12 +4,12 @@ import logging
 import os
 import weakref
 
-from ..metrics import Tally
+from ..metrics import ProducerCounters
 
 log = logging.getLogger("ottla.client")
 
 
-def warn_of_unflushed(producer: object, tally: Tally) -> "weakref.finalize[..., object]":
+def warn_of_unflushed(producer: object, tally: ProducerCounters) -> "weakref.finalize[..., object]":
     """Log a warning when ``producer`` ends with unacknowledged records. ``tally`` is where it counts them.
 
     Call ``detach`` on the result once all records have an outcome. Nothing waits, so the program ends without delay.
@@ -17,7 +17,7 @@ def warn_of_unflushed(producer: object, tally: Tally) -> "weakref.finalize[..., 
     return weakref.finalize(producer, _warn, tally, os.getpid())
 
 
-def _warn(tally: Tally, process: int) -> None:
+def _warn(tally: ProducerCounters, process: int) -> None:
     left = tally.sent - tally.acknowledged - tally.failed
     if left > 0 and os.getpid() == process:  # a forked process has copies of its parent's records
         log.warning(

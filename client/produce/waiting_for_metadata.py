@@ -6,11 +6,11 @@ from collections.abc import Callable
 from ..cluster.metadata import Cluster
 from ..errors import BufferFull, OttlaError, TopicNotFound
 from .accumulator import Accumulator
-from .failures import Failures
+from .failures import FailureReporter
 from .options import ProducerOptions
-from .outcome import Waiter
-from .placement import Placement, Record, Records, Topic
-from .progress import Progress
+from .outcome import SendWaiter
+from .placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic
+from .progress import DeliveryProgress
 from .schema_ids import framed
 from .sender import unsent
 
@@ -25,10 +25,10 @@ class Staging:
         self,
         cluster: Cluster,
         options: ProducerOptions,
-        accumulator: Accumulator[Waiter],
+        accumulator: Accumulator[SendWaiter],
         placement: Placement,
-        failures: Failures,
-        progress: Progress,
+        failures: FailureReporter,
+        progress: DeliveryProgress,
         wake: Callable[[], None],
     ) -> None:
         self._cluster = cluster
@@ -40,7 +40,7 @@ class Staging:
         self._wake = wake
         self.held_bytes = 0
 
-    def stage(self, topic: Topic, record: Record | Records) -> None:
+    def stage(self, topic: ProducerTopic, record: EncodedRecord | EncodedRecords) -> None:
         """Keep a record, or several, until their topic's metadata are known. Raises BufferFull."""
         cost = record.cost
         held = self.held_bytes + self._accumulator.buffered_bytes
@@ -51,7 +51,7 @@ class Staging:
         if topic.opening is None:
             topic.opening = asyncio.create_task(self._open_topic(topic), name=f"open-{topic.name}")
 
-    async def _open_topic(self, topic: Topic) -> None:
+    async def _open_topic(self, topic: ProducerTopic) -> None:
         try:
             await self._cluster.topic(topic.name, auto_create=True, timeout_s=self._options.delivery_timeout_s)
             await self._append_staged(topic)
@@ -63,7 +63,7 @@ class Staging:
         finally:
             topic.opening = None
 
-    async def _append_staged(self, topic: Topic) -> None:
+    async def _append_staged(self, topic: ProducerTopic) -> None:
         while topic.staged:
             layout = self._placement.layout(topic)
             if layout is None:
@@ -71,7 +71,7 @@ class Staging:
             record = topic.staged[0]
             try:
                 record = await framed(record)
-                if isinstance(record, Record):
+                if isinstance(record, EncodedRecord):
                     self._placement.append(topic, layout, record)
                 else:
                     self._placement.extend(topic, layout, record)
@@ -83,7 +83,7 @@ class Staging:
             self.held_bytes -= topic.staged.popleft().cost
         self._wake()
 
-    def fail(self, topic: Topic, error: OttlaError) -> None:
+    def fail(self, topic: ProducerTopic, error: OttlaError) -> None:
         """Fail all staged records of the topic."""
         while topic.staged:
             record = topic.staged.popleft()

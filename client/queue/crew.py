@@ -16,17 +16,17 @@ from ottla.protocol.jobs import GIVE_BACK
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from .job import Job
-from .taken import TakenJob
-from .taking import Taking
-from .topic import TopicOfJobs
-from .watchdog import Held, Watchdog
+from .taken import AcquiredJob
+from .taking import ShareFetcher
+from .topic import QueueTopic
+from .watchdog import HeldLocks, LockRenewalThread
 
 CLOSE_S = 5.0
 """How long a worker that leaves waits for the answers to its last words."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Worker:
+class QueueCallbacks:
     """How a crew reaches one of its workers.
 
     ``idle_hands`` returns how many hands wait for a job, and ``wanted`` how many more jobs the worker can use, with
@@ -37,24 +37,24 @@ class Worker:
 
     idle_hands: Callable[[], int]
     wanted: Callable[[], int]
-    arrived: Callable[[Sequence[TakenJob]], None]
+    arrived: Callable[[Sequence[AcquiredJob]], None]
     fail: Callable[[OttlaError], None]
     open_again: Callable[[], None]
     jobs: Callable[[], Sequence[Job[Any, Any]]] = list
     may_block: bool = False
 
 
-class Crew:
+class SharedFetcher:
     """The workers of one group and its topics. ``ended`` is called when the last one has left."""
 
-    def __init__(self, cluster: Cluster, topics: Sequence[TopicOfJobs], group: str, ended: Callable[[], None]) -> None:
-        self._workers: dict[Worker, None] = {}  # the one that got jobs last is at the end
+    def __init__(self, cluster: Cluster, topics: Sequence[QueueTopic], group: str, ended: Callable[[], None]) -> None:
+        self._workers: dict[QueueCallbacks, None] = {}  # the one that got jobs last is at the end
         self._ended = ended
         self._topics = topics
         self._group = group
         self._clock = cluster.clock
         self.lock_s = 30.0  # of the jobs that came last
-        self.taking = Taking(
+        self.taking = ShareFetcher(
             cluster,
             topics,
             group,
@@ -65,11 +65,11 @@ class Crew:
             lost_group=self._open_again,
         )
 
-    def join(self, worker: Worker) -> None:
+    def join(self, worker: QueueCallbacks) -> None:
         """Take jobs for one more worker."""
         self._workers[worker] = None
 
-    async def leave(self, worker: Worker, timeout_s: float | None = None) -> None:
+    async def leave(self, worker: QueueCallbacks, timeout_s: float | None = None) -> None:
         """Take no more jobs for a worker. Returns when all that it has said of those before is answered."""
         del self._workers[worker]
         is_last = not self._workers
@@ -87,18 +87,18 @@ class Crew:
             async with asyncio.timeout(timeout_s):
                 await (self.taking.recall() if len(self._workers) == 1 else self.taking.all_answered())
 
-    def held(self) -> Iterator[Held]:
+    def held(self) -> Iterator[HeldLocks]:
         """Yield what the watchdog must keep. It calls this from its own thread."""
         jobs = [job for worker in list(self._workers) for job in worker.jobs()]
         for rank, topic in enumerate(self._topics):
             locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.settling[rank].unanswered)
             waits, renewals = self.taking.waits(rank), self.taking.pending_renewals(rank)
-            yield Held(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
+            yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
 
     def _wanted(self) -> int:
         return sum([max(0, worker.wanted()) for worker in self._workers])
 
-    def _arrived(self, jobs: list[TakenJob]) -> None:
+    def _arrived(self, jobs: list[AcquiredJob]) -> None:
         """Give jobs to idle hands first, and then to those that read ahead. Jobs that nobody wants any more go back."""
         self.lock_s = max(0.3, jobs[0].until_s - self._clock.monotonic())
         if len(self._workers) == 1:
@@ -127,31 +127,31 @@ class Crew:
             worker.open_again()
 
 
-class Crews:
+class SharedFetchers:
     """The crews of one client. ``connect`` returns another view of the cluster, with which a watchdog renews locks."""
 
     def __init__(self, cluster: Cluster, connect: Callable[[], Cluster] | None = None) -> None:
         self._cluster = cluster
         self._connect = connect
-        self._crews: dict[tuple[str, tuple[TopicOfJobs, ...]], Crew] = {}
-        self._watchdog: Watchdog | None = None
+        self._crews: dict[tuple[str, tuple[QueueTopic, ...]], SharedFetcher] = {}
+        self._watchdog: LockRenewalThread | None = None
 
-    def join(self, topics: Sequence[TopicOfJobs], group: str, worker: Worker) -> Crew:
+    def join(self, topics: Sequence[QueueTopic], group: str, worker: QueueCallbacks) -> SharedFetcher:
         """Return the crew to which the worker belongs from now on."""
         key = (group, tuple(topics))
         crew = self._crews.get(key)
         if crew is None:
-            crew = self._crews[key] = Crew(self._cluster, key[1], group, partial(self._remove, key))
+            crew = self._crews[key] = SharedFetcher(self._cluster, key[1], group, partial(self._remove, key))
         crew.join(worker)
         if worker.may_block and self._watchdog is None and self._connect is not None:
-            self._watchdog = Watchdog(self._held, self._connect)
+            self._watchdog = LockRenewalThread(self._held, self._connect)
             self._watchdog.start()
         return crew
 
-    def _held(self) -> list[Held]:
+    def _held(self) -> list[HeldLocks]:
         return [held for crew in list(self._crews.values()) for held in crew.held()]
 
-    def _remove(self, key: tuple[str, tuple[TopicOfJobs, ...]]) -> None:
+    def _remove(self, key: tuple[str, tuple[QueueTopic, ...]]) -> None:
         del self._crews[key]
         if not self._crews and self._watchdog is not None:
             self._watchdog.ended.set()

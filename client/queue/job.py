@@ -7,7 +7,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Generic, Protocol, Self, cast
 
-from ottla.log.batch.records import Header
+from ottla.log.batch.batch_format import Header
 from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY
 
 from ..errors import ConfigError

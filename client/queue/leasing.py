@@ -9,15 +9,15 @@ from ottla.log.environment.chance import new_id
 from ottla.log.model import TopicId
 from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
 
-from ..cluster.background_jobs import Jobs
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.background_jobs import TaskSupervisor
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..errors import LockLost, OttlaError, error_for
 from .lock import Lock
-from .settling import Settling
-from .taken import TakenJob
-from .taking import Taking
-from .topic import TopicOfJobs
+from .settling import AcknowledgementSender
+from .taken import AcquiredJob
+from .taking import ShareFetcher
+from .topic import QueueTopic
 
 OPEN_TIMEOUT_S = 10.0
 WAIT_S_MIN = 0.25
@@ -25,7 +25,7 @@ WAIT_S_MIN = 0.25
 OPENED_MAX = 10_000
 
 
-class Word(NamedTuple):
+class LeaseAcknowledgement(NamedTuple):
     """A worker's word about a lock. ``how`` is explained at ``SettledJobs``."""
 
     lock: Lock
@@ -34,7 +34,7 @@ class Word(NamedTuple):
     reason: str = ""
 
 
-class Leasing:
+class LeaseManager:
     """Takes and settles jobs for others. It renews no locks."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -42,14 +42,14 @@ class Leasing:
         self._opened: dict[tuple[str, TopicId], None] = {}
         self._member = f"lease-{new_id(cluster.chance)}"
 
-    async def take(self, topic: str, group: str, limit: int, wait_s: float) -> list[TakenJob]:
+    async def take(self, topic: str, group: str, limit: int, wait_s: float) -> list[AcquiredJob]:
         """Return up to ``limit`` jobs. If there are none, wait up to ``wait_s`` for some. Raises OttlaError."""
         topic_id = await self._open(topic, group)
-        found: list[TakenJob] = []
+        found: list[AcquiredJob] = []
         failures: list[OttlaError] = []
         news = asyncio.Event()
 
-        def arrived(jobs: list[TakenJob]) -> None:
+        def arrived(jobs: list[AcquiredJob]) -> None:
             found.extend(jobs)
             news.set()
 
@@ -57,9 +57,9 @@ class Leasing:
             failures.append(error)
             news.set()
 
-        taking = Taking(
+        taking = ShareFetcher(
             self._cluster,
-            (TopicOfJobs(topic, topic_id),),
+            (QueueTopic(topic, topic_id),),
             group,
             self._member,
             wanted=lambda: 0 if news.is_set() else limit,
@@ -89,7 +89,7 @@ class Leasing:
         assert known.topic_id is not None
         if (group, known.topic_id) not in self._opened:
             request = OpenQueueRequest(group, (topic,))
-            coordinator = GroupCoordinator(self._cluster, group)
+            coordinator = GroupCoordinatorClient(self._cluster, group)
             response = await coordinator.insist(request, OpenQueueResponse, timeout_s=OPEN_TIMEOUT_S)
             if response.error:
                 raise error_for(response.error, response.message)
@@ -98,11 +98,11 @@ class Leasing:
                 del self._opened[next(iter(self._opened))]
         return known.topic_id
 
-    async def settle(self, topic: str, group: str, words: Sequence[Word]) -> list[Lock]:
+    async def settle(self, topic: str, group: str, words: Sequence[LeaseAcknowledgement]) -> list[Lock]:
         """Settle jobs, and return the locks that had ended before. Raises OttlaError if it is not known for all."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
-        sending = _Sending(self._cluster, group, TopicOfJobs(topic, known.topic_id))
+        sending = _Sending(self._cluster, group, QueueTopic(topic, known.topic_id))
         try:
             return await sending.send(words)
         finally:
@@ -112,10 +112,10 @@ class Leasing:
 class _Sending:
     """Sends the words of one request."""
 
-    def __init__(self, cluster: Cluster, group: str, topic: TopicOfJobs) -> None:
+    def __init__(self, cluster: Cluster, group: str, topic: QueueTopic) -> None:
         self._scheduled = False
-        self.jobs = Jobs(self._wake)
-        self._settling = Settling(cluster, group, topic, self._wake, self.jobs)
+        self.jobs = TaskSupervisor(self._wake)
+        self._settling = AcknowledgementSender(cluster, group, topic, self._wake, self.jobs)
 
     def _wake(self) -> None:
         if not self._scheduled:
@@ -126,7 +126,7 @@ class _Sending:
         self._scheduled = False
         self._settling.flush()
 
-    async def send(self, words: Iterable[Word]) -> list[Lock]:
+    async def send(self, words: Iterable[LeaseAcknowledgement]) -> list[Lock]:
         said = [
             (word.lock, self._settling.ask(*word[:2], delay_ms=word.delay_ms, reason=word.reason)) for word in words
         ]

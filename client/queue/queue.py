@@ -13,7 +13,7 @@ from typing import Any, Generic, Self, TypeVar
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
 from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
 
-from ..cluster.coordinator import GroupCoordinator
+from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..consume.group_starts import GroupStart, start_of
 from ..consume.reader import Decoding, decoded
@@ -21,12 +21,12 @@ from ..durations import Duration
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..records import K, V
 from ..serializers import UndecodableRecord
-from .crew import Crew, Crews, Worker
+from .crew import QueueCallbacks, SharedFetcher, SharedFetchers
 from .job import Job, describe
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options, stopped_by_sigterm
-from .settling import Tell
-from .taken import TakenJob
-from .topic import TopicOfJobs
+from .settling import OnAcknowledged
+from .taken import AcquiredJob
+from .topic import QueueTopic
 
 log = logging.getLogger("ottla.client")
 
@@ -58,7 +58,7 @@ class Queue(Generic[K, V]):
     def __init__(
         self,
         cluster: Cluster,
-        crews: Crews,
+        crews: SharedFetchers,
         topics: tuple[str, ...],
         group: str,
         start: GroupStart | None,
@@ -72,8 +72,8 @@ class Queue(Generic[K, V]):
         self._start = None if start is None else start_of(start)
         self._decoding = decoding
         self._learning: set[asyncio.Task[None]] = set()
-        self._coordinator = GroupCoordinator(cluster, group)
-        self._crew: Crew | None = None  # None until the queue is open
+        self._coordinator = GroupCoordinatorClient(cluster, group)
+        self._crew: SharedFetcher | None = None  # None until the queue is open
         self._ready: deque[Job[K, V]] = deque()
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
         self._in_hand: dict[Job[K, V], float] = {}  # and since when
@@ -108,20 +108,20 @@ class Queue(Generic[K, V]):
             raise OttlaError("the queue is closed.", code="OTTLA-CLOSED", hint="Make a new one.")
         found = [await self._find(topic) for topic in self.topics]
         await self._open()
-        self._worker = Worker(
+        self._worker = QueueCallbacks(
             self._idle_hands, self._wanted, self._arrived, self._fail, self._open_again, self._jobs, self._may_block
         )
         self._crew = self._crews.join(found, self.group, self._worker)
         self._renewing = asyncio.create_task(self._renew_forever(), name="ottla-renew-jobs")
         return self
 
-    async def _find(self, name: str) -> TopicOfJobs:
+    async def _find(self, name: str) -> QueueTopic:
         try:
             topic = await self._cluster.current_topic(name)
         except TopicNotFound:  # workers may start before the first job is sent
             topic = await self._cluster.topic(name, auto_create=True)
         assert topic.topic_id is not None
-        return TopicOfJobs(name, topic.topic_id)
+        return QueueTopic(name, topic.topic_id)
 
     async def _open(self) -> None:
         """Have the group and its progress in all partitions created."""
@@ -197,7 +197,7 @@ class Queue(Generic[K, V]):
         ahead = int(hands * AHEAD_S / self._job_s) if self._job_s < AHEAD_S and self._reads_ahead else 0
         return len(self._waiting) + min(ahead, AHEAD_MAX) - len(self._ready)
 
-    def _arrived(self, found: Sequence[TakenJob]) -> None:
+    def _arrived(self, found: Sequence[AcquiredJob]) -> None:
         if self._decoding.learns:
             learning = asyncio.create_task(self._learn_and_accept(found), name="ottla-learn-schemas")
             self._learning.add(learning)
@@ -205,7 +205,7 @@ class Queue(Generic[K, V]):
         else:
             self._accept(found)
 
-    async def _learn_and_accept(self, found: Sequence[TakenJob]) -> None:
+    async def _learn_and_accept(self, found: Sequence[AcquiredJob]) -> None:
         """Accept jobs once their schemas are known. If that fails, others may have them."""
         try:
             await self._decoding.learn([job.record.key for job in found], [job.record.value for job in found])
@@ -216,7 +216,7 @@ class Queue(Generic[K, V]):
         else:
             self._accept(found)
 
-    def _accept(self, found: Sequence[TakenJob]) -> None:
+    def _accept(self, found: Sequence[AcquiredJob]) -> None:
         for rank, lock, record, attempt, is_last, until_s, together in found:
             job: Job[K, V] = Job(self, record, lock, attempt, is_last, until_s, rank, together)
             try:
@@ -359,7 +359,12 @@ class Queue(Generic[K, V]):
         asyncio.get_running_loop().call_soon(self._hand_out)
 
     def _say(
-        self, job: Job[K, V], how: str, delay_ms: int | None = None, reason: str = "", tell: Tell | None = None
+        self,
+        job: Job[K, V],
+        how: str,
+        delay_ms: int | None = None,
+        reason: str = "",
+        tell: OnAcknowledged | None = None,
     ) -> None:
         assert self._crew is not None
         if how != RENEW:

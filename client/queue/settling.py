@@ -10,13 +10,13 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import SettledJobs, SettleJobsRequest, SettleJobsResponse
 from ottla.protocol.records import ErrorResponse
 
-from ..cluster.background_jobs import Jobs
+from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..errors import LockLost, OttlaError, error_for
 from .lock import Lock
-from .topic import TopicOfJobs
+from .topic import QueueTopic
 
 GIVE_UP_S = 120.0
 """An answer that does not come for this long is given up. The job's lock has ended long before."""
@@ -24,17 +24,17 @@ REQUEST_TIMEOUT_S = 10.0
 MERGED_MAX = 1_000
 
 
-Tell = Callable[[OttlaError | None], None]
+OnAcknowledged = Callable[[OttlaError | None], None]
 """Gets the outcome of a word: None when the cluster has committed it, LockLost, or another error. It must not raise."""
 
 
-class Word:
+class Acknowledgement:
     """A worker's word about one job. ``tell``, if anybody wants to know, is called once with the outcome."""
 
     __slots__ = ("alone", "attempts", "delay_ms", "how", "lock", "reason", "tell", "until_s")
 
     def __init__(
-        self, lock: Lock, how: str, tell: Tell | None, until_s: float, delay_ms: int | None, reason: str
+        self, lock: Lock, how: str, tell: OnAcknowledged | None, until_s: float, delay_ms: int | None, reason: str
     ) -> None:
         self.lock = lock
         self.how = how
@@ -47,16 +47,16 @@ class Word:
 
 
 @dataclass(eq=False, slots=True)
-class Piece:
+class AcknowledgementRange:
     """Words about neighbouring jobs that are one item of a request."""
 
     item: SettledJobs
-    words: list[Word] = field(default_factory=list)
+    words: list[Acknowledgement] = field(default_factory=list)
 
 
-def pieces_of(words: Iterable[Word]) -> list[Piece]:
+def ranges_of(words: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
     """Join words about neighbours that say the same."""
-    pieces: list[Piece] = []
+    pieces: list[AcknowledgementRange] = []
     for word in sorted(words, key=lambda each: each.lock[:2]):
         lock, last = word.lock, pieces[-1].words[-1] if pieces else None
         if (
@@ -72,33 +72,35 @@ def pieces_of(words: Iterable[Word]) -> list[Piece]:
         item = SettledJobs(
             lock.partition, offset, offset, lock.taking, lock.made_ms, word.how, word.delay_ms, word.reason
         )
-        pieces.append(Piece(item, [word]))
+        pieces.append(AcknowledgementRange(item, [word]))
     return pieces
 
 
-class Settling:
+class AcknowledgementSender:
     """Settles the jobs of one topic for one group. ``wake`` is called when there is something to send."""
 
-    def __init__(self, cluster: Cluster, group: str, topic: TopicOfJobs, wake: Callable[[], None], jobs: Jobs) -> None:
+    def __init__(
+        self, cluster: Cluster, group: str, topic: QueueTopic, wake: Callable[[], None], jobs: TaskSupervisor
+    ) -> None:
         self._cluster = cluster
         self._group = group
         self._topic = topic
         self._wake = wake
         self._jobs = jobs
-        self._words: list[Word] = []
+        self._words: list[Acknowledgement] = []
         self._known: dict[int, BrokerId | None] = {}  # the partitions' leaders, as of the metadata's change ``_seen``
         self._seen = -1
-        self._open: set[Word] = set()  # without an answer
+        self._open: set[Acknowledgement] = set()  # without an answer
         self._answered = asyncio.Event()
 
     def say(
-        self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "", tell: Tell | None = None
+        self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "", tell: OnAcknowledged | None = None
     ) -> None:
         """Say something of a job. ``tell`` gets the outcome."""
         until_s = self._cluster.clock.monotonic() + GIVE_UP_S
         if reason:  # a message with a lone surrogate, as from a file name, could not be sent
             reason = str(reason).encode(errors="backslashreplace").decode()[:1000]
-        word = Word(lock, how, tell, until_s, delay_ms, reason)
+        word = Acknowledgement(lock, how, tell, until_s, delay_ms, reason)
         self._open.add(word)
         self._words.append(word)
         self._wake()
@@ -119,7 +121,9 @@ class Settling:
         self.say(lock, how, delay_ms=delay_ms, reason=reason, tell=tell)
         return answer
 
-    def _answer(self, words: Sequence[Word], outcome: Callable[[Lock], OttlaError | None] | None = None) -> None:
+    def _answer(
+        self, words: Sequence[Acknowledgement], outcome: Callable[[Lock], OttlaError | None] | None = None
+    ) -> None:
         """Pass the outcome on. None means that all is committed."""
         for word in words:
             if word.tell is not None:
@@ -150,21 +154,21 @@ class Settling:
             self._known[partition] = leader.broker if known and leader is not None else None
         return self._known[partition]
 
-    def for_broker(self, broker: BrokerId) -> list[Piece]:
+    def for_broker(self, broker: BrokerId) -> list[AcknowledgementRange]:
         """Return what this broker must learn, to be sent with another request. See ``heard`` and ``unheard``."""
         if not self._words:
             return []
         words, self._words = self._words, []
-        mine: list[Word] = []
+        mine: list[Acknowledgement] = []
         for word in words:
             (mine if self._leader_of(word.lock.partition) == broker else self._words).append(word)
-        return pieces_of(mine)
+        return ranges_of(mine)
 
     def flush(self) -> None:
         """Send everything that no other request has carried."""
         if not self._words:
             return
-        by_leader: dict[BrokerId | None, list[Word]] = {}
+        by_leader: dict[BrokerId | None, list[Acknowledgement]] = {}
         for word in self._words:
             by_leader.setdefault(self._leader_of(word.lock.partition), []).append(word)
         self._words = []
@@ -172,9 +176,9 @@ class Settling:
             if broker is None:
                 self._jobs.start("find-leaders", self._later(words))
             else:
-                self._jobs.start("settle-jobs", self._send(broker, pieces_of(words)))
+                self._jobs.start("settle-jobs", self._send(broker, ranges_of(words)))
 
-    async def _send(self, broker: BrokerId, pieces: Sequence[Piece]) -> None:
+    async def _send(self, broker: BrokerId, pieces: Sequence[AcknowledgementRange]) -> None:
         request = SettleJobsRequest(self._group, self._topic.topic_id, tuple(piece.item for piece in pieces))
         try:
             connection = await self._cluster.connection(broker, "main")
@@ -190,15 +194,15 @@ class Settling:
         else:
             self.unheard(pieces)
 
-    def unheard(self, pieces: Iterable[Piece]) -> None:
+    def unheard(self, pieces: Iterable[AcknowledgementRange]) -> None:
         """Say it again later: nobody knows if the broker has got it. Doing so twice is harmless."""
         words = [word for piece in pieces for word in piece.words]
         if words:
             self._jobs.start("settle-again", self._later(words))
 
-    def heard(self, pieces: Sequence[Piece], errors: Sequence[ErrorCode], message: str = "") -> None:
+    def heard(self, pieces: Sequence[AcknowledgementRange], errors: Sequence[ErrorCode], message: str = "") -> None:
         """Pass the answers on to those that wait for them."""
-        again: list[Word] = []
+        again: list[Acknowledgement] = []
         for piece, error in zip(pieces, errors, strict=True):
             if error is ErrorCode.INVALID_RECORD_STATE and len(piece.words) > 1:
                 for word in piece.words:
@@ -212,7 +216,7 @@ class Settling:
         if again:
             self._jobs.start("settle-again", self._later(again))
 
-    async def _later(self, words: list[Word]) -> None:
+    async def _later(self, words: list[Acknowledgement]) -> None:
         attempt = max(word.attempts for word in words)
         await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
         problem: OttlaError = ConnectionLost("the partition's leader did not answer.")

@@ -10,7 +10,7 @@ from ..records import ConsumerRecord
 from .lock import Lock
 
 
-class TakenJob(NamedTuple):
+class AcquiredJob(NamedTuple):
     """A job as it arrived. Its lock ends at ``until_s``. ``rank`` is the number of its topic."""
 
     rank: int
@@ -22,7 +22,7 @@ class TakenJob(NamedTuple):
     together: int = 0  # see TakenJobs
 
 
-def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s: float) -> Iterator[TakenJob]:
+def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s: float) -> Iterator[AcquiredJob]:
     """Return the jobs of one partition. Raises CorruptBatch."""
     about = {
         offset: (taken.taking, taken.attempt, taken.is_last, taken.together)
@@ -35,4 +35,4 @@ def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s
         for record in batch.columns().rows(ConsumerRecord, topic, partition):
             taking, attempt, is_last, together = about[record.offset]
             lock = Lock(partition, record.offset, taking, made_ms)
-            yield TakenJob(rank, lock, record, attempt, is_last, until_s, together)
+            yield AcquiredJob(rank, lock, record, attempt, is_last, until_s, together)

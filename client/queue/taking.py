@@ -26,14 +26,14 @@ from ottla.protocol.jobs import (
 )
 from ottla.protocol.records import ErrorResponse
 
-from ..cluster.background_jobs import Jobs
+from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, error_for
-from .settling import Piece, Settling
-from .taken import TakenJob, jobs_in
-from .topic import TopicOfJobs
+from .settling import AcknowledgementRange, AcknowledgementSender
+from .taken import AcquiredJob, jobs_in
+from .topic import QueueTopic
 
 WAIT_MS = 30_000
 ANSWER_S = 10.0
@@ -45,7 +45,7 @@ STAY_S = 1.0
 request, and the leader answers all workers of a process together. Other machines have other clocks, and ask others."""
 
 
-class Source(NamedTuple):
+class LeaderAndTopic(NamedTuple):
     """A broker, and one of the topics: the number of those that come before it."""
 
     broker: BrokerId
@@ -59,7 +59,7 @@ class _Leader:
     ``wait_id`` is that of a request that waits there for jobs, and ``watch_id`` that of one that takes none.
     """
 
-    source: Source
+    source: LeaderAndTopic
     partitions: list[int] = field(default_factory=list)
     is_rich: bool = True
     is_asked: bool = False
@@ -69,7 +69,7 @@ class _Leader:
     failures: int = 0
 
 
-class Taking:
+class ShareFetcher:
     """Takes the jobs of some topics for one group.
 
     ``wanted`` returns how many more jobs the worker can use now, and ``arrived`` gets them. ``lost_group`` is called if
@@ -79,12 +79,12 @@ class Taking:
     def __init__(
         self,
         cluster: Cluster,
-        topics: Sequence[TopicOfJobs],
+        topics: Sequence[QueueTopic],
         group: str,
         member: str,
         *,
         wanted: Callable[[], int],
-        arrived: Callable[[list[TakenJob]], None],
+        arrived: Callable[[list[AcquiredJob]], None],
         failed: Callable[[OttlaError], None],
         lost_group: Callable[[], None],
     ) -> None:
@@ -96,9 +96,9 @@ class Taking:
         self._arrived = arrived
         self._failed = failed
         self._lost_group = lost_group
-        self._jobs = Jobs(self.wake)
-        self.settling = [Settling(cluster, group, topic, self.wake, self._jobs) for topic in topics]
-        self._leaders: dict[Source, _Leader] = {}
+        self._jobs = TaskSupervisor(self.wake)
+        self.settling = [AcknowledgementSender(cluster, group, topic, self.wake, self._jobs) for topic in topics]
+        self._leaders: dict[LeaderAndTopic, _Leader] = {}
         self._present: list[_Leader] = []  # those that lead something, as of the metadata's change ``_seen``
         self._leaderless = False  # whether a partition has no known leader
         self._seen = -1
@@ -171,7 +171,7 @@ class Taking:
     def _find_leaders(self) -> None:
         self._seen = self._cluster.changes
         self._leaderless = False
-        found: dict[Source, list[int]] = {}
+        found: dict[LeaderAndTopic, list[int]] = {}
         for rank, topic in enumerate(self._topics):
             known = self._cluster.known_topic(topic.name)
             self._leaderless |= known is None
@@ -180,7 +180,7 @@ class Taking:
                 if leader is None or leader.broker not in self._cluster.brokers:
                     self._leaderless = True
                 else:
-                    found.setdefault(Source(leader.broker, rank), []).append(state.partition)
+                    found.setdefault(LeaderAndTopic(leader.broker, rank), []).append(state.partition)
         for source, partitions in found.items():
             self._leaders.setdefault(source, _Leader(source)).partitions = partitions
         self._present = [self._leaders[source] for source in found]
@@ -227,7 +227,9 @@ class Taking:
     def _new_wait_id(self) -> int:
         return self._cluster.chance.randbelow(1 << 62) + 1
 
-    async def _take(self, leader: _Leader, partitions: tuple[int, ...], count: int, pieces: list[Piece]) -> None:
+    async def _take(
+        self, leader: _Leader, partitions: tuple[int, ...], count: int, pieces: list[AcknowledgementRange]
+    ) -> None:
         broker, rank = leader.source
         settling = self.settling[rank]
         request = TakeJobsRequest(
@@ -241,7 +243,7 @@ class Taking:
             leader.wait_id,
             tuple([piece.item for piece in pieces]),
         )
-        found: list[TakenJob] = []
+        found: list[AcquiredJob] = []
         try:
             response, body = await self._request(broker, request)
             settling.heard(pieces, response.settled)
@@ -312,10 +314,10 @@ class Taking:
 
     # --- answers -----------------------------------------------------------------------------------------------------
 
-    def _decode(self, rank: int, response: TakeJobsResponse, body: memoryview) -> list[TakenJob]:
+    def _decode(self, rank: int, response: TakeJobsResponse, body: memoryview) -> list[AcquiredJob]:
         self._note_errors(self._topics[rank].topic_id, response.partitions)
         until_s = self._cluster.clock.monotonic() + response.lock_ms / 1000
-        found: list[TakenJob] = []
+        found: list[AcquiredJob] = []
         try:
             parts = split_batches(body, [result.size for result in response.partitions])
             for result, part in zip(response.partitions, parts, strict=True):

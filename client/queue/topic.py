@@ -9,7 +9,7 @@ from ..cluster.metadata import Cluster
 from ..errors import TopicNotFound
 
 
-class TopicOfJobs(NamedTuple):
+class QueueTopic(NamedTuple):
     """The name and the id. A topic that is deleted and created again has another id, and other jobs."""
 
     name: str

@@ -19,7 +19,7 @@ from ottla.protocol.jobs import RENEW, SettleJobsRequest, StopWaitingRequest
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
-from .leasing import Leasing, Word
+from .leasing import LeaseAcknowledgement, LeaseManager
 from .lock import Lock
 
 log = logging.getLogger("ottla.client")
@@ -31,7 +31,7 @@ LOG_INTERVAL_S = 60.0
 REQUEST_S = 5.0
 
 
-class Held(NamedTuple):
+class HeldLocks(NamedTuple):
     """The locks of one group in one topic. ``waits`` has the requests that wait for jobs, by broker and id.
 
     ``renewals`` renew the locks that only the brokers know yet, because the responses have not been read.
@@ -45,13 +45,13 @@ class Held(NamedTuple):
     renewals: list[tuple[BrokerId, SettleJobsRequest]]
 
 
-class Watchdog(threading.Thread):
+class LockRenewalThread(threading.Thread):
     """Watches the running event loop until ``ended`` is set.
 
     ``held`` is called in this thread. ``connect`` returns another view of the cluster, for this thread's own loop.
     """
 
-    def __init__(self, held: Callable[[], Iterable[Held]], connect: Callable[[], Cluster]) -> None:
+    def __init__(self, held: Callable[[], Iterable[HeldLocks]], connect: Callable[[], Cluster]) -> None:
         super().__init__(name="ottla-job-locks", daemon=True)
         self._held = held
         self._connect = connect
@@ -60,7 +60,7 @@ class Watchdog(threading.Thread):
         self._logged_s = -LOG_INTERVAL_S
         self.ended = threading.Event()
 
-    def _snapshot(self) -> list[Held]:
+    def _snapshot(self) -> list[HeldLocks]:
         while True:
             with suppress(RuntimeError):  # the loop has changed a collection meanwhile
                 return [held for held in self._held() if held.locks or held.waits or held.renewals]
@@ -110,9 +110,11 @@ class Watchdog(threading.Thread):
             await cluster.close()
 
 
-async def _renew(cluster: Cluster, held: Held) -> None:
+async def _renew(cluster: Cluster, held: HeldLocks) -> None:
     async with asyncio.timeout(REQUEST_S):
-        await Leasing(cluster).settle(held.topic, held.group, [Word(lock, RENEW) for lock in held.locks])
+        await LeaseManager(cluster).settle(
+            held.topic, held.group, [LeaseAcknowledgement(lock, RENEW) for lock in held.locks]
+        )
         for broker, wait_id in held.waits:
             with suppress(OttlaError):  # then the waiting request has failed, too
                 connection = await cluster.connection(broker, "fetch")

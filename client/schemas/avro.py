@@ -14,7 +14,7 @@ import msgspec
 from ..errors import ConfigError
 from ..serializers import codec_for
 from .avro_types import record_schema
-from .codec import Format
+from .codec import RecordFormatCodec
 from .fields import has_fields, is_flat, is_pydantic
 from .registry import KnownSchema
 
@@ -27,7 +27,7 @@ def _parsed(text: str) -> Any:
     return fastavro.parse_schema(json.loads(text))
 
 
-class AvroFormat(Format[Any]):
+class AvroFormat(RecordFormatCodec[Any]):
     """``kind`` is the class of the records; None for dictionaries."""
 
     kind = "AVRO"
@@ -48,7 +48,7 @@ class AvroFormat(Format[Any]):
         self._is_flat = record is not None and is_flat(record)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        """See Format."""
+        """See RecordFormatCodec."""
         if self._record is not None:
             if not isinstance(value, self._record):
                 raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")
@@ -66,7 +66,7 @@ class AvroFormat(Format[Any]):
         return value.model_dump() if self._is_pydantic else msgspec.to_builtins(value, builtin_types=_KEPT)
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
-        """See Format. Fields that the writer did not know yet have their defaults."""
+        """See RecordFormatCodec. Fields that the writer did not know yet have their defaults."""
         schema = _parsed(written.text)
         try:
             found = fastavro.schemaless_reader(BytesIO(data), schema, None if schema is self._wanted else self._wanted)

@@ -9,7 +9,7 @@ from typing import Any
 import fastavro
 import msgspec
 
-from .avro_scalars import Convert, Misfit, default_scalar, scalar, wrong
+from .avro_scalars import Convert, SchemaMismatch, default_scalar, scalar, wrong
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)
 """Decimals keep their digits."""
@@ -76,11 +76,11 @@ class _Types:
                 raise wrong(given, "an object")
             for name in given:
                 if name not in fields:
-                    raise Misfit(f"is not in the schema, which has {', '.join(fields) or 'no fields'}", name)
+                    raise SchemaMismatch(f"is not in the schema, which has {', '.join(fields) or 'no fields'}", name)
             made = {name: _inside(name, fields[name], value, exact) for name, value in given.items()}
             for name in fields.keys() - given.keys():
                 if exact or name not in defaults:
-                    raise Misfit("is missing", name)
+                    raise SchemaMismatch("is missing", name)
                 of_default, default = defaults[name]
                 made[name] = of_default(default, False)
             return made
@@ -102,7 +102,7 @@ class _Types:
                 for name, of_type in others:
                     try:
                         return name, of_type(given, is_exact)
-                    except Misfit:
+                    except SchemaMismatch:
                         continue
             raise wrong(given, f"one of {', '.join(name for name, _ in types)}")
 
@@ -117,7 +117,7 @@ def _name_of(schema: Any) -> str:
 def _inside(place: object, convert: Convert, given: Any, exact: bool) -> Any:
     try:
         return convert(given, exact)
-    except Misfit as misfit:
+    except SchemaMismatch as misfit:
         raise misfit.inside(place) from None
 
 

@@ -11,7 +11,7 @@ from uuid import UUID
 import msgspec
 
 Convert = Callable[[Any, bool], Any]
-"""Converts a value of JSON. Raises Misfit.
+"""Converts a value of JSON. Raises SchemaMismatch.
 
 If the second argument is True, it takes only a value that would be shown again in just the same way. By this, a union
 chooses its type.
@@ -33,10 +33,10 @@ _TEXTS: dict[str, tuple[Any, str]] = {
     "string-uuid": (UUID, "a UUID"),
 }
 """The types that are text in JSON, by their type in Avro, and perhaps their logical type."""
-_JSON = msgspec.json.Encoder(decimal_format="number")
+_JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
-class Misfit(ValueError):
+class SchemaMismatch(ValueError):
     """A value does not fit its schema. ``what`` says why, and ``place`` is its field."""
 
     def __init__(self, what: str, place: str = "") -> None:
@@ -44,14 +44,14 @@ class Misfit(ValueError):
         self.what = what
         self.place = place
 
-    def inside(self, outer: object) -> "Misfit":
+    def inside(self, outer: object) -> "SchemaMismatch":
         """Return the same error for the record or list around the value, in which ``outer`` is its place."""
-        return Misfit(self.what, f"{outer}.{self.place}" if self.place else str(outer))
+        return SchemaMismatch(self.what, f"{outer}.{self.place}" if self.place else str(outer))
 
 
-def wrong(given: Any, expected: str) -> Misfit:
+def wrong(given: Any, expected: str) -> SchemaMismatch:
     """Return the error for a value of another type."""
-    return Misfit(f"is {_JSON.encode(given).decode(errors='replace'):.100} and must be {expected}")
+    return SchemaMismatch(f"is {_JSON_ENCODER.encode(given).decode(errors='replace'):.100} and must be {expected}")
 
 
 def scalar(schema: dict[str, Any]) -> Convert:
@@ -70,7 +70,7 @@ def scalar(schema: dict[str, Any]) -> Convert:
         except msgspec.ValidationError:
             raise wrong(given, expected) from None
         if type_ is bytes and size not in (None, len(made)):
-            raise Misfit(f"has {len(made)} bytes and must have {size}")
+            raise SchemaMismatch(f"has {len(made)} bytes and must have {size}")
         if exact and msgspec.to_builtins(made) != given:
             raise wrong(given, expected)
         return made

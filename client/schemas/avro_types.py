@@ -9,7 +9,7 @@ from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 from uuid import UUID
 
 from ..errors import ConfigError
-from .fields import NO_DEFAULT, Field, doc_of, fields_of, has_fields
+from .fields import NO_DEFAULT, ClassField, doc_of, fields_of, has_fields
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -54,7 +54,7 @@ class _Schemas:
         schema: dict[str, Any] = {"type": "record", "name": name, **({"doc": doc} if doc else {})}
         return schema | {"fields": [self._field(kind, each) for each in fields_of(kind)]}
 
-    def _field(self, kind: Any, field: Field) -> dict[str, Any]:
+    def _field(self, kind: Any, field: ClassField) -> dict[str, Any]:
         where = f"{kind.__name__}.{field.name}"
         if not _NAME.fullmatch(field.name):
             raise ConfigError(f"{where} is no name for a field in Avro.", hint="Use only letters, digits and _.")

@@ -14,14 +14,14 @@ from ottla.protocol.schema_framing import PREFIX_SIZE, id_in, prefix_of
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
-from .registry import KnownSchema, Reference, Registry
+from .registry import KnownSchema, Reference, SchemaCache
 
 T = TypeVar("T")
 Subject = Literal["topic", "record", "topic-record"] | Callable[[str, str], str]
 """How the subject is named: after the topic, the record, or both. A function gets the topic, and "key" or "value"."""
 
 
-class Format(ABC, Generic[T]):
+class RecordFormatCodec(ABC, Generic[T]):
     """How records of one type become bytes. ``name`` is that of the record, and ``schema`` None for any record.
 
     ``plain`` is a codec of the same objects without a schema.
@@ -32,7 +32,7 @@ class Format(ABC, Generic[T]):
     schema: str | None
     plain: Codec[T]
 
-    async def references(self, registry: Registry) -> tuple[Reference, ...]:
+    async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
         """Register what the schema refers to, and return it."""
         return ()
 
@@ -48,7 +48,7 @@ class Format(ABC, Generic[T]):
 class SchemaKind(NeedsCluster[T]):
     """The value that a program gives as ``key`` or ``value``. See ``kinds``."""
 
-    def __init__(self, form: Format[T], subject: Subject, *, register: bool) -> None:
+    def __init__(self, form: RecordFormatCodec[T], subject: Subject, *, register: bool) -> None:
         if subject not in ("topic", "record", "topic-record") and not callable(subject):
             raise ConfigError(
                 f"subject is {subject!r:.100}.", hint='Give "topic", "record", "topic-record" or a function.'
@@ -67,11 +67,11 @@ class SchemaKind(NeedsCluster[T]):
     def bound(self, cluster: Cluster, what: str) -> ClusterCodec[T]:
         """Return the codec of one producer or consumer. ``what`` is "key" or "value"."""
         return BoundCodec(
-            Registry(cluster), self._form, partial_subject(self._subject, self._form, what), self._register
+            SchemaCache(cluster), self._form, partial_subject(self._subject, self._form, what), self._register
         )
 
 
-def partial_subject(subject: Subject, form: Format[Any], what: str) -> Callable[[str], str]:
+def partial_subject(subject: Subject, form: RecordFormatCodec[Any], what: str) -> Callable[[str], str]:
     """Return the function that names the subject of a topic."""
     if callable(subject):
         return lambda topic: subject(topic, what)
@@ -85,8 +85,8 @@ class BoundCodec(ClusterCodec[T]):
 
     def __init__(
         self,
-        registry: Registry,
-        form: Format[T],
+        registry: SchemaCache,
+        form: RecordFormatCodec[T],
         subject: Callable[[str], str],
         register: bool,
     ) -> None:
@@ -94,13 +94,15 @@ class BoundCodec(ClusterCodec[T]):
         self._form = form
         self._subject = subject
         self._register = register
-        self._topics: dict[str, TopicCodec[T]] = {}
+        self._topics: dict[str, SchemaTopicCodec[T]] = {}
 
-    def for_topic(self, topic: str) -> "TopicCodec[T]":
+    def for_topic(self, topic: str) -> "SchemaTopicCodec[T]":
         """Return the codec of one topic's records."""
         found = self._topics.get(topic)
         if found is None:
-            found = self._topics[topic] = TopicCodec(self._registry, self._form, self._subject(topic), self._register)
+            found = self._topics[topic] = SchemaTopicCodec(
+                self._registry, self._form, self._subject(topic), self._register
+            )
         return found
 
     async def learn(self, contents: Iterable[bytes | None]) -> bool:
@@ -123,10 +125,10 @@ class BoundCodec(ClusterCodec[T]):
         return self._form.decode(data[PREFIX_SIZE:], written)
 
 
-class TopicCodec(Generic[T]):
+class SchemaTopicCodec(Generic[T]):
     """Encodes the records of one topic."""
 
-    def __init__(self, registry: Registry, form: Format[T], subject: str, register: bool) -> None:
+    def __init__(self, registry: SchemaCache, form: RecordFormatCodec[T], subject: str, register: bool) -> None:
         self._registry = registry
         self._form = form
         self._subject = subject

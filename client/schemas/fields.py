@@ -10,7 +10,7 @@ NO_DEFAULT: Any = object()
 _PLAIN = {each for kind in (bool, int, float, str, bytes) for each in (kind, kind | None)}
 
 
-class Field(NamedTuple):
+class ClassField(NamedTuple):
     """A field with its type. ``default`` may be NO_DEFAULT."""
 
     name: str
@@ -38,23 +38,23 @@ def is_flat(kind: type) -> bool:
     return all(each.init and hints[each.name] in _PLAIN for each in dataclasses.fields(kind))
 
 
-def fields_of(kind: Any) -> Iterator[Field]:
+def fields_of(kind: Any) -> Iterator[ClassField]:
     """Yield the fields in their order."""
     hints = get_type_hints(kind, include_extras=True)
     if is_pydantic(kind):
         for name, field in kind.model_fields.items():
             factory = field.default_factory
-            yield Field(name, hints[name], NO_DEFAULT if field.is_required() else _default(field.default, factory))
+            yield ClassField(name, hints[name], NO_DEFAULT if field.is_required() else _default(field.default, factory))
     elif issubclass(kind, msgspec.Struct):
         for each in msgspec.structs.fields(kind):
             factory = None if each.default_factory is msgspec.NODEFAULT else each.default_factory
             default = NO_DEFAULT if each.default is msgspec.NODEFAULT else each.default
-            yield Field(each.encode_name, hints[each.name], _default(default, factory))
+            yield ClassField(each.encode_name, hints[each.name], _default(default, factory))
     else:
         for one in dataclasses.fields(kind):
             factory = None if one.default_factory is dataclasses.MISSING else one.default_factory
             default = NO_DEFAULT if one.default is dataclasses.MISSING else one.default
-            yield Field(one.name, hints[one.name], _default(default, factory))
+            yield ClassField(one.name, hints[one.name], _default(default, factory))
 
 
 def _default(default: Any, factory: Callable[[], Any] | None) -> Any:

@@ -9,7 +9,7 @@ from ottla.protocol.schema_framing import prefix_of
 from ..administration.schemas import SchemaNotFound
 from ..cluster.metadata import Cluster
 from ..serializers import UnencodableRecord
-from .registry import KnownSchema, Registry
+from .registry import KnownSchema, SchemaCache
 
 
 class JsonWriter:
@@ -36,7 +36,7 @@ async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
     """Return what writes the values of a topic. Raises SchemaNotFound or another OttlaError."""
     subject = f"{topic}-value"
     try:
-        return JsonWriter(subject, *await Registry(cluster).newest(subject))
+        return JsonWriter(subject, *await SchemaCache(cluster).newest(subject))
     except SchemaNotFound as error:
         hint = f"Register one: ottla schema add {subject} FILE"
         raise SchemaNotFound(f"{subject} has no schema.", hint, error.status, error.number) from error
@@ -58,9 +58,9 @@ def _writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
 def _json_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
     """Return the function that checks a value, and leaves it as it is."""
     from ottla.schemas.json_schema.values import value_checker
-    from ottla.schemas.model import Other, Text
+    from ottla.schemas.model import ReferencedSchema, SchemaText
 
-    check = value_checker(Text(schema.text, tuple(Other(*each) for each in schema.others)))
+    check = value_checker(SchemaText(schema.text, tuple(ReferencedSchema(*each) for each in schema.others)))
 
     def write(data: bytes) -> bytes:
         if why := check(msgspec.json.decode(data)):

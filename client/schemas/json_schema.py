@@ -6,12 +6,12 @@ from typing import Any
 import msgspec
 
 from ..serializers import codec_for
-from .codec import Format
+from .codec import RecordFormatCodec
 from .fields import is_pydantic
 from .registry import KnownSchema
 
 
-class JsonFormat(Format[Any]):
+class JsonFormat(RecordFormatCodec[Any]):
     """``record`` is the class of the records; None for anything that JSON can have."""
 
     kind = "JSON"
@@ -26,11 +26,11 @@ class JsonFormat(Format[Any]):
         self.schema = None if record is None else json.dumps(_schema(record, self.name), separators=(",", ":"))
 
     def encode(self, value: Any, schema: str) -> bytes:
-        """See Format."""
+        """See RecordFormatCodec."""
         return self._encode(value)
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
-        """See Format."""
+        """See RecordFormatCodec."""
         return self._decode(data)
 
 

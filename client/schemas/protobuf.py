@@ -10,14 +10,14 @@ from ottla.log.batch.varints import decode_varint, encode_varint
 
 from ..errors import ConfigError
 from ..serializers import FunctionCodec
-from .codec import Format
-from .registry import KnownSchema, Reference, Registry
+from .codec import RecordFormatCodec
+from .registry import KnownSchema, Reference, SchemaCache
 
 OWN = "google/protobuf/"
 """Files that every registry knows begin so."""
 
 
-class ProtobufFormat(Format[Any]):
+class ProtobufFormat(RecordFormatCodec[Any]):
     """``record`` is a class of messages."""
 
     kind = "PROTOBUF"
@@ -37,12 +37,12 @@ class ProtobufFormat(Format[Any]):
         self.schema = b64encode(self._file.serialized_pb).decode()
         self._place = _place(descriptor)
 
-    async def references(self, registry: Registry) -> tuple[Reference, ...]:
-        """See Format."""
+    async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
+        """See RecordFormatCodec."""
         return await _references(registry, self._file)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        """See Format."""
+        """See RecordFormatCodec."""
         if not isinstance(value, self._record):
             raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")
         try:
@@ -51,7 +51,7 @@ class ProtobufFormat(Format[Any]):
             raise ValueError(str(error)) from error
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
-        """See Format."""
+        """See RecordFormatCodec."""
         count, at = decode_varint(data, 0)
         for _ in range(count):
             _, at = decode_varint(data, at)
@@ -61,7 +61,7 @@ class ProtobufFormat(Format[Any]):
             raise ValueError(f"its bytes are no {self.name}: {error}") from error
 
 
-async def _references(registry: Registry, file: FileDescriptor) -> tuple[Reference, ...]:
+async def _references(registry: SchemaCache, file: FileDescriptor) -> tuple[Reference, ...]:
     """Register the files that this one imports, each with its own imports first."""
     found = []
     for each in file.dependencies:

@@ -103,8 +103,8 @@ def _known(name: str) -> FileDescriptorProto:
     try:
         return FileDescriptorProto.FromString(descriptor_pool.Default().FindFileByName(name).serialized_pb)
     except KeyError:  # this program has not imported it
-        from ottla.schemas.model import Text
+        from ottla.schemas.model import SchemaText
         from ottla.schemas.protobuf.protoc import compiled
 
-        files = compiled(Text(f'syntax = "proto3"; import "{name}";')).file
+        files = compiled(SchemaText(f'syntax = "proto3"; import "{name}";')).file
         return next(file for file in files if file.name == name)

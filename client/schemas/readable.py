@@ -12,7 +12,7 @@ from ottla.protocol.schema_framing import MAGIC, PREFIX_SIZE, id_in
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from ..serializers import ClusterCodec, Codec, FunctionCodec, NeedsCluster
-from .registry import KnownSchema, Registry
+from .registry import KnownSchema, SchemaCache
 
 LEARN_S = 5.0
 """Records are shown as they are if the registry does not answer for so long."""
@@ -28,10 +28,10 @@ class Readable(NeedsCluster[bytes]):
 
     def bound(self, cluster: Cluster, what: str) -> "ReadableCodec":
         """See NeedsCluster."""
-        return ReadableCodec(Registry(cluster))
+        return ReadableCodec(SchemaCache(cluster))
 
 
-class Row(NamedTuple):
+class JsonRow(NamedTuple):
     """A key or value as JSON for a table. ``blobs`` names the fields with bytes, and ``unset`` those with defaults."""
 
     data: bytes | None
@@ -42,7 +42,7 @@ class Row(NamedTuple):
 class ReadableCodec(ClusterCodec[bytes]):
     """Decodes records by the schemas that it has learned."""
 
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: SchemaCache) -> None:
         self._registry = registry
 
     def for_topic(self, topic: str) -> Any:
@@ -71,32 +71,32 @@ class ReadableCodec(ClusterCodec[bytes]):
         except Exception:  # foreign bytes that happen to begin like a record with a schema
             return data
 
-    def row(self, data: bytes | None) -> Row:
+    def row(self, data: bytes | None) -> JsonRow:
         """Like ``decode``, but with the fields that Protobuf omits, and with NaN and infinities as texts."""
         schema_id = None if data is None else id_in(data)
         written = None if schema_id is None else self._registry.schema(schema_id)
         if data is None or written is None:
-            return Row(data)
+            return JsonRow(data)
         try:
             return _row(data[PREFIX_SIZE:], written)
         except Exception:  # as in decode
-            return Row(data)
+            return JsonRow(data)
 
 
-def _row(content: bytes, written: KnownSchema) -> Row:
+def _row(content: bytes, written: KnownSchema) -> JsonRow:
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown_row
 
-        return Row(*shown_row(content, written))
+        return JsonRow(*shown_row(content, written))
     if written.kind != "AVRO":
-        return Row(shown(content, written))
+        return JsonRow(shown(content, written))
     from .avro import AvroFormat
 
     found = AvroFormat(None, "").decode(content, written)
     if not isinstance(found, dict):
-        return Row(msgspec.json.encode(found))
+        return JsonRow(msgspec.json.encode(found))
     data = msgspec.json.encode({name: _with_number_words(value) for name, value in found.items()})
-    return Row(data, [name for name, value in found.items() if isinstance(value, bytes)])
+    return JsonRow(data, [name for name, value in found.items() if isinstance(value, bytes)])
 
 
 def _with_number_words(value: Any) -> Any:

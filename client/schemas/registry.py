@@ -30,7 +30,7 @@ class Reference(NamedTuple):
     version: int
 
 
-class Registry:
+class SchemaCache:
     """An id never changes its meaning, so that each is asked for once. "Not found" is never remembered."""
 
     def __init__(self, cluster: Cluster) -> None:

@@ -12,8 +12,8 @@ from ..version import VERSION
 from .network_cuts import SeverableLoop
 
 if TYPE_CHECKING:
-    from ottla.broker.config import Settings
     from ottla.broker.node import Node
+    from ottla.broker.settings import Settings
 
 START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 30.0
@@ -83,7 +83,7 @@ class NodeThread:
 
     async def _live_once(self) -> bool:
         """Run a node until its end. Returns whether it must start again, because the quorum was recovered."""
-        from ottla.broker.lifecycle.startup import StartAgain
+        from ottla.broker.lifecycle.startup import RestartRequired
         from ottla.broker.node import Node
 
         assert self._end is not None
@@ -101,11 +101,11 @@ class NodeThread:
             elif node.failed.done():
                 raise node.failed.result()
         except BaseException as error:
-            if not self._ready.done() and not isinstance(error, StartAgain):
+            if not self._ready.done() and not isinstance(error, RestartRequired):
                 self._ready.set_exception(error)
         finally:
             await self._drop(node, starting, ending)
-        return failed.done() and isinstance(failed.result(), StartAgain) and not self._end.is_set()
+        return failed.done() and isinstance(failed.result(), RestartRequired) and not self._end.is_set()
 
     async def _drop(self, node: "Node", *tasks: "asyncio.Task[Any]") -> None:
         for task in tasks:

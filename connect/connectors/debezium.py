@@ -61,7 +61,7 @@ BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3
 ZONED_TIMESTAMP = re.compile(r"([-+]?\d{4,6})(-\d\d-\d\d)T(\d\d:\d\d:\d\d)(\.\d+)?(Z|[-+][\d:]+)")
 
 
-class Encoding(NamedTuple):
+class ColumnEncoding(NamedTuple):
     """How the values of a column are written."""
 
     name: str  # a key of READERS
@@ -80,27 +80,27 @@ class Undetermined(Exception):
     """Nothing says how a value is to be read."""
 
 
-class Message(msgspec.Struct):
+class DebeziumMessage(msgspec.Struct):
     """An envelope, or a schema with a payload."""
 
     op: str | None = None
     after: dict[str, Any] | None = None
     schema: msgspec.Raw = msgspec.Raw(b"null")
-    payload: "Message | None" = None
+    payload: "DebeziumMessage | None" = None
 
 
-class Schema(msgspec.Struct):
+class ConnectSchema(msgspec.Struct):
     """A schema of Kafka Connect, as its JsonConverter writes it."""
 
     type: str
     name: str = ""
     field: str = ""
-    fields: "list[Schema]" = []
-    items: "Schema | None" = None
+    fields: "list[ConnectSchema]" = []
+    items: "ConnectSchema | None" = None
     parameters: dict[str, str] = {}
 
 
-MESSAGES = msgspec.json.Decoder(Message, float_hook=Number)
+MESSAGES = msgspec.json.Decoder(DebeziumMessage, float_hook=Number)
 OBJECTS = msgspec.json.Decoder(dict[str, Any], float_hook=Number)
 
 
@@ -125,7 +125,7 @@ def row_record(
 
 
 def _row_record(record: Record, types: "_Types") -> Record:
-    message = Message("d") if record.value is None else MESSAGES.decode(record.value)
+    message = DebeziumMessage("d") if record.value is None else MESSAGES.decode(record.value)
     schema = bytes(message.schema)
     message = message.payload or message
     if message.op == "t":
@@ -179,7 +179,7 @@ class _Types:
         if self.is_ours:
             self._decimals = "precise" if header(record.headers, DECIMALS) is None else "string"
 
-    def read(self, name: str, value: Any, embedded: Mapping[str, Encoding] | None) -> Any:
+    def read(self, name: str, value: Any, embedded: Mapping[str, ColumnEncoding] | None) -> Any:
         """Return a value as the row format has it."""
         if value is None:
             return None
@@ -190,7 +190,7 @@ class _Types:
         except (ValueError, TypeError, KeyError, ArithmeticError, msgspec.MsgspecError) as error:
             raise ValueError(f"the column {name} has the invalid value {value!r:.60} ({error})") from None
 
-    def _encoding(self, name: str, embedded: Mapping[str, Encoding] | None) -> Encoding:
+    def _encoding(self, name: str, embedded: Mapping[str, ColumnEncoding] | None) -> ColumnEncoding:
         declared = self._columns.get(name)
         wanted = None if declared is None else _declared(declared, self._dialect, self._decimals)
         if name in self._sent:
@@ -230,7 +230,7 @@ DECLARED = {
 
 
 @lru_cache(maxsize=1024)
-def _declared(declared: str, dialect: str, decimals: Decimals | None) -> Encoding:
+def _declared(declared: str, dialect: str, decimals: Decimals | None) -> ColumnEncoding:
     """Return the encoding that Debezium's default settings give a type such as ``timestamp(3) with time zone[]``."""
     modifiers = re.search(r"\(\s*(\d+)\s*(?:,\s*(-?\d+)\s*)?\)", declared)
     words = re.sub(r'\(.*\)|\[\]|"', " ", declared.lower()).split()
@@ -244,27 +244,27 @@ def _declared(declared: str, dialect: str, decimals: Decimals | None) -> Encodin
         size = 2
     elif name in ("time", "timestamp") and (size is not None or dialect == "postgresql"):
         size = 10**6 if size is not None and size <= 3 else 1000
-    return Encoding(name, size, declared.endswith("[]"), decimals)
+    return ColumnEncoding(name, size, declared.endswith("[]"), decimals)
 
 
 NAMED = {
-    "org.apache.kafka.connect.data.Date": Encoding("date"),
-    "org.apache.kafka.connect.data.Time": Encoding("time", 10**6),
-    "org.apache.kafka.connect.data.Timestamp": Encoding("timestamp", 10**6),
-    "io.debezium.time.Date": Encoding("date"),
-    "io.debezium.time.Time": Encoding("time", 10**6),
-    "io.debezium.time.MicroTime": Encoding("time", 1000),
-    "io.debezium.time.NanoTime": Encoding("time", 1),
-    "io.debezium.time.Timestamp": Encoding("timestamp", 10**6),
-    "io.debezium.time.MicroTimestamp": Encoding("timestamp", 1000),
-    "io.debezium.time.NanoTimestamp": Encoding("timestamp", 1),
-    "io.debezium.time.ZonedTime": Encoding("timetz"),
-    "io.debezium.time.ZonedTimestamp": Encoding("timestamptz"),
-    "io.debezium.time.MicroDuration": Encoding("interval"),
-    "io.debezium.time.Interval": Encoding("interval"),
-    "io.debezium.data.Json": Encoding("json"),
-    "io.debezium.data.VariableScaleDecimal": Encoding("decimal"),
-    "io.debezium.data.geometry.Point": Encoding("point"),
+    "org.apache.kafka.connect.data.Date": ColumnEncoding("date"),
+    "org.apache.kafka.connect.data.Time": ColumnEncoding("time", 10**6),
+    "org.apache.kafka.connect.data.Timestamp": ColumnEncoding("timestamp", 10**6),
+    "io.debezium.time.Date": ColumnEncoding("date"),
+    "io.debezium.time.Time": ColumnEncoding("time", 10**6),
+    "io.debezium.time.MicroTime": ColumnEncoding("time", 1000),
+    "io.debezium.time.NanoTime": ColumnEncoding("time", 1),
+    "io.debezium.time.Timestamp": ColumnEncoding("timestamp", 10**6),
+    "io.debezium.time.MicroTimestamp": ColumnEncoding("timestamp", 1000),
+    "io.debezium.time.NanoTimestamp": ColumnEncoding("timestamp", 1),
+    "io.debezium.time.ZonedTime": ColumnEncoding("timetz"),
+    "io.debezium.time.ZonedTimestamp": ColumnEncoding("timestamptz"),
+    "io.debezium.time.MicroDuration": ColumnEncoding("interval"),
+    "io.debezium.time.Interval": ColumnEncoding("interval"),
+    "io.debezium.data.Json": ColumnEncoding("json"),
+    "io.debezium.data.VariableScaleDecimal": ColumnEncoding("decimal"),
+    "io.debezium.data.geometry.Point": ColumnEncoding("point"),
 }
 PRIMITIVE = {
     **dict.fromkeys(("int8", "int16", "int32", "int64"), "number"),
@@ -277,9 +277,9 @@ PRIMITIVE = {
 
 
 @lru_cache(maxsize=256)
-def _embedded(schema: bytes, field: str | None) -> dict[str, Encoding] | None:
+def _embedded(schema: bytes, field: str | None) -> dict[str, ColumnEncoding] | None:
     """Return the encodings of a struct's fields, or of those of the struct in one of its fields."""
-    struct = msgspec.json.decode(schema, type=Schema | None)
+    struct = msgspec.json.decode(schema, type=ConnectSchema | None)
     if struct is not None and field is not None:
         struct = next((inner for inner in struct.fields if inner.field == field), None)
     return None if struct is None else {column.field: _described(column) for column in struct.fields}
@@ -312,24 +312,26 @@ def _column_types(schema: bytes) -> bytes | None:
     return msgspec.json.encode(types) if types else None
 
 
-def _described(schema: Schema) -> Encoding:
+def _described(schema: ConnectSchema) -> ColumnEncoding:
     if schema.items is not None:
         return _described(schema.items)._replace(is_array=True)
     if schema.name == "org.apache.kafka.connect.data.Decimal" and "scale" in schema.parameters:
-        return Encoding("decimal", int(schema.parameters["scale"]), decimals="precise")
+        return ColumnEncoding("decimal", int(schema.parameters["scale"]), decimals="precise")
     if schema.name == "io.debezium.data.Bits" and "length" in schema.parameters:
         length = int(schema.parameters["length"])
-        return Encoding("varbit") if length == 2**31 - 1 else Encoding("bit", length)
+        return ColumnEncoding("varbit") if length == 2**31 - 1 else ColumnEncoding("bit", length)
     if schema.name in NAMED:
         return NAMED[schema.name]
     # The name of a number or of bytes may give them a unit.
-    return Encoding(PRIMITIVE.get(schema.type, "unknown") if not schema.name or schema.type == "string" else "unknown")
+    return ColumnEncoding(
+        PRIMITIVE.get(schema.type, "unknown") if not schema.name or schema.type == "string" else "unknown"
+    )
 
 
 # Values, as the texts that PostgreSQL writes
 
 
-def _row_value(value: Any, encoding: Encoding) -> Any:
+def _row_value(value: Any, encoding: ColumnEncoding) -> Any:
     """Return a value as ``postgres.values`` writes it."""
     if encoding.is_array:
         return value if type(value) is str else _array(value, encoding)
@@ -347,7 +349,7 @@ def _row_value(value: Any, encoding: Encoding) -> Any:
     return text
 
 
-def _array(values: Any, encoding: Encoding) -> str:
+def _array(values: Any, encoding: ColumnEncoding) -> str:
     delimiter, items = ";" if encoding.name == "box" else ",", []
     for value in _checked(values, list):
         if value is None or type(value) is list:
@@ -369,24 +371,24 @@ def _checked(value: Any, *kinds: type) -> Any:
     return value
 
 
-def _text(value: Any, _: Encoding) -> str:
+def _text(value: Any, _: ColumnEncoding) -> str:
     return str(_checked(value, str))
 
 
-def _number(value: Any, _: Encoding) -> str:
+def _number(value: Any, _: ColumnEncoding) -> str:
     return str(int(value) if type(value) is bool else _checked(value, int, Number, str))
 
 
-def _float(value: Any, _: Encoding) -> str:
+def _float(value: Any, _: ColumnEncoding) -> str:
     return str(_checked(value, int, Number, str)).removesuffix(".0")
 
 
-def _json(value: Any, _: Encoding) -> str:
+def _json(value: Any, _: ColumnEncoding) -> str:
     msgspec.json.decode(_checked(value, str), type=msgspec.Raw)
     return str(value)
 
 
-def _decimal(value: Any, encoding: Encoding) -> str:
+def _decimal(value: Any, encoding: ColumnEncoding) -> str:
     scale = encoding.size
     if type(value) is dict:
         value, scale = value["value"], _checked(value["scale"], int)
@@ -408,12 +410,12 @@ def _decimal(value: Any, encoding: Encoding) -> str:
     return f"{Decimal((sign, digits, -scale)):f}"
 
 
-def _money(value: Any, encoding: Encoding) -> str:
+def _money(value: Any, encoding: ColumnEncoding) -> str:
     amount = Decimal(_decimal(value, encoding))
     return f"{'-' if amount < 0 else ''}${amount.copy_abs():,.2f}"
 
 
-def _bits(value: Any, encoding: Encoding) -> str:
+def _bits(value: Any, encoding: ColumnEncoding) -> str:
     if type(value) is bool:
         return str(int(value))
     if literal := re.fullmatch("B'([01]*)'", value):
@@ -435,13 +437,13 @@ def _year(year: int) -> tuple[str, str]:
     return (f"{year:04}", "") if year > 0 else (f"{1 - year:04}", " BC")
 
 
-def _date(value: Any, _: Encoding) -> str:
+def _date(value: Any, _: ColumnEncoding) -> str:
     if type(_checked(value, int, str)) is str:
         return str(value)
     return next((text for text, days in INFINITE_DAYS.items() if days == value), None) or "".join(_day(value))
 
 
-def _nanoseconds(value: Any, encoding: Encoding) -> int:
+def _nanoseconds(value: Any, encoding: ColumnEncoding) -> int:
     if encoding.size is None:
         raise Undetermined("is a time of unknown unit. Give the destination's column the source's precision.")
     return int(_checked(value, int)) * encoding.size
@@ -454,11 +456,11 @@ def _clock(nanoseconds: int) -> str:
     return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}{f'.{fraction:09}'.rstrip('0').rstrip('.')}"
 
 
-def _time(value: Any, encoding: Encoding) -> str:
+def _time(value: Any, encoding: ColumnEncoding) -> str:
     return value if type(value) is str else _clock(_nanoseconds(value, encoding))
 
 
-def _timestamp(value: Any, encoding: Encoding) -> str:
+def _timestamp(value: Any, encoding: ColumnEncoding) -> str:
     if type(_checked(value, int, str)) is str:
         return str(value)
     if value in INFINITIES:
@@ -468,11 +470,11 @@ def _timestamp(value: Any, encoding: Encoding) -> str:
     return f"{day} {_clock(nanoseconds)}{era}"
 
 
-def _zoned_time(value: Any, _: Encoding) -> str:
+def _zoned_time(value: Any, _: ColumnEncoding) -> str:
     return re.sub(r"([-+]\d\d):00$", r"\1", _checked(value, str).replace("Z", "+00"))
 
 
-def _zoned_timestamp(value: Any, encoding: Encoding) -> str:
+def _zoned_timestamp(value: Any, encoding: ColumnEncoding) -> str:
     if (parts := ZONED_TIMESTAMP.fullmatch(_checked(value, str))) is None:
         return str(value)
     year, era = _year(int(parts[1]))
@@ -480,7 +482,7 @@ def _zoned_timestamp(value: Any, encoding: Encoding) -> str:
     return f"{year}{parts[2]} {parts[3]}{fraction}{_zoned_time(parts[5], encoding)}{era}"
 
 
-def _interval(value: Any, _: Encoding) -> str:
+def _interval(value: Any, _: ColumnEncoding) -> str:
     if type(_checked(value, int, str)) is int:  # microseconds, with months of average length
         sign = "-" if value < 0 else ""
         hours, minutes, seconds = (f"{sign}{Decimal(part):f}" for part in _clock(abs(value) * 1000).split(":"))
@@ -489,22 +491,22 @@ def _interval(value: Any, _: Encoding) -> str:
     return "PT0S" if text == "P" else text
 
 
-def _point(value: Any, encoding: Encoding) -> str:
+def _point(value: Any, encoding: ColumnEncoding) -> str:
     return value if type(value) is str else f"({_float(value['x'], encoding)},{_float(value['y'], encoding)})"
 
 
-def _hstore(value: Any, _: Encoding) -> str:
+def _hstore(value: Any, _: ColumnEncoding) -> str:
     if not _checked(value, str).startswith("{"):
         return str(value)
     pairs = msgspec.json.decode(value, type=dict[str, str | None])
     return ", ".join(f"{_quoted(key)}=>{'NULL' if text is None else _quoted(text)}" for key, text in pairs.items())
 
 
-def _unknown(value: Any, _: Encoding) -> str:
+def _unknown(value: Any, _: ColumnEncoding) -> str:
     raise Undetermined("has a type that Ottla cannot read. Exclude it in the source, or remove it with a transform.")
 
 
-READERS: dict[str, Callable[[Any, Encoding], str]] = {
+READERS: dict[str, Callable[[Any, ColumnEncoding], str]] = {
     "text": _text,
     "box": _text,
     "boolean": lambda value, _: "t" if _checked(value, bool) else "f",

@@ -12,12 +12,12 @@ from ottla.client import ConfigError
 
 from ..model import Record
 from . import of_fields, of_records
-from .options import Options
-from .parts import Part
+from .options import TransformOptions
+from .parts import KeyOrValue
 
-Function = Callable[[Any], Any]
+ChainLink = Callable[[Any], Any]
 
-OF_PARTS: dict[str, Callable[[Part, Options], Function]] = {
+OF_PARTS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]] = {
     "Cast": of_fields.cast,
     "ExtractField": of_fields.extract_field,
     "Flatten": of_fields.flatten,
@@ -29,7 +29,7 @@ OF_PARTS: dict[str, Callable[[Part, Options], Function]] = {
     "TimestampConverter": of_fields.timestamp_converter,
 }
 """Their names end with ``$Key`` or ``$Value``."""
-OF_RECORDS: dict[str, Callable[[Options], Function]] = {
+OF_RECORDS: dict[str, Callable[[TransformOptions], ChainLink]] = {
     "DropHeaders": of_records.drop_headers,
     "Filter": of_records.filter_out,
     "InsertHeader": of_records.insert_header,
@@ -41,36 +41,36 @@ OF_RECORDS: dict[str, Callable[[Options], Function]] = {
 }
 
 
-def _topic_name_matches(options: Options) -> Function:
+def _topic_name_matches(options: TransformOptions) -> ChainLink:
     pattern = re.compile(options.text("pattern"))
     return lambda record: pattern.fullmatch(record.topic) is not None
 
 
-def _has_header_key(options: Options) -> Function:
+def _has_header_key(options: TransformOptions) -> ChainLink:
     name = options.text("name")
     return lambda record: any(header == name for header, _ in record.headers)
 
 
-PREDICATES: dict[str, Callable[[Options], Function]] = {
+PREDICATES: dict[str, Callable[[TransformOptions], ChainLink]] = {
     "TopicNameMatches": _topic_name_matches,
     "HasHeaderKey": _has_header_key,
     "RecordIsTombstone": lambda _: lambda record: record.value is None,
 }
 
 
-def chosen_transforms(names: Sequence[str], settings: Mapping[str, str]) -> list[Function]:
+def chosen_transforms(names: Sequence[str], settings: Mapping[str, str]) -> list[ChainLink]:
     """Return the transforms with these names. Raises ConfigError."""
     return [_transform(name, settings) for name in names]
 
 
-def _transform(name: str, settings: Mapping[str, str]) -> Function:
+def _transform(name: str, settings: Mapping[str, str]) -> ChainLink:
     options = _options(f"transforms.{name}", settings)
     kind = options.text("type").rpartition(".")[2]
     base, _, part = kind.partition("$")
     if kind in OF_RECORDS:
         made = OF_RECORDS[kind](options)
     elif base in OF_PARTS and part in ("Key", "Value"):
-        made = OF_PARTS[base](Part(part.lower()), options)
+        made = OF_PARTS[base](KeyOrValue(part.lower()), options)
     else:
         known = [*OF_RECORDS, *(f"{each}$Value" for each in OF_PARTS)]
         raise ConfigError(f"there is no transform {kind}.", hint=f"There are {', '.join(sorted(known))}.")
@@ -79,7 +79,7 @@ def _transform(name: str, settings: Mapping[str, str]) -> Function:
     return _only(made, _predicate(predicate, settings), negates) if predicate else made
 
 
-def _predicate(name: str, settings: Mapping[str, str]) -> Function:
+def _predicate(name: str, settings: Mapping[str, str]) -> ChainLink:
     options = _options(f"predicates.{name}", settings)
     kind = options.text("type").rpartition(".")[2]
     if kind not in PREDICATES:
@@ -89,13 +89,13 @@ def _predicate(name: str, settings: Mapping[str, str]) -> Function:
     return made
 
 
-def _only(transform: Function, predicate: Function, negates: bool) -> Function:
+def _only(transform: ChainLink, predicate: ChainLink, negates: bool) -> ChainLink:
     def apply(record: Record) -> Any:
         return transform(record) if predicate(record) != negates else record
 
     return apply
 
 
-def _options(prefix: str, settings: Mapping[str, str]) -> Options:
+def _options(prefix: str, settings: Mapping[str, str]) -> TransformOptions:
     given = {key.removeprefix(f"{prefix}."): value for key, value in settings.items() if key.startswith(f"{prefix}.")}
-    return Options(prefix, given)
+    return TransformOptions(prefix, given)

@@ -6,11 +6,11 @@ from typing import Any
 from ottla.client import ConfigError
 
 from ..model import Bad, Record
-from .options import Options
-from .parts import Part
+from .options import TransformOptions
+from .parts import KeyOrValue
 from .times import TimeFormat
 
-Function = Callable[[Record], Record]
+FieldTransform = Callable[[Record], Record]
 
 CASTS: dict[str, Callable[[Any], Any]] = {
     **dict.fromkeys(
@@ -24,7 +24,7 @@ PRECISIONS = {"seconds": 1000.0, "milliseconds": 1.0, "microseconds": 1e-3, "nan
 DAY_MS = 86_400_000
 
 
-def insert_field(part: Part, options: Options) -> Function:
+def insert_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Add the topic, partition, offset or time of a record, or a fixed text, as fields."""
     sources: dict[str, Callable[[Record], Any]] = {
         "topic.field": lambda record: record.topic,
@@ -40,7 +40,7 @@ def insert_field(part: Part, options: Options) -> Function:
     return part.changed(lambda fields, record: fields | {name: source(record) for name, source in names.items()})
 
 
-def replace_field(part: Part, options: Options) -> Function:
+def replace_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Leave out fields, and rename others."""
     out = set(options.texts("exclude", "") + options.texts("blacklist", ""))
     kept = set(options.texts("include", "") + options.texts("whitelist", ""))
@@ -60,7 +60,7 @@ def replace_field(part: Part, options: Options) -> Function:
     return transform
 
 
-def mask_field(part: Part, options: Options) -> Function:
+def mask_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Replace the values of fields by an empty one of the same type, or by a text."""
     names, replacement = options.texts("fields"), options.text("replacement", "")
     options.text("replace.null.with.default", "true")
@@ -73,7 +73,7 @@ def mask_field(part: Part, options: Options) -> Function:
     return part.changed(lambda fields, _: fields | {name: masked(fields[name]) for name in names if name in fields})
 
 
-def hoist_field(part: Part, options: Options) -> Function:
+def hoist_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Make an object with one field of the whole key or value."""
     field = options.text("field")
 
@@ -84,7 +84,7 @@ def hoist_field(part: Part, options: Options) -> Function:
     return apply
 
 
-def extract_field(part: Part, options: Options) -> Function:
+def extract_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Keep one field as the whole key or value."""
     field, version = options.text("field"), options.text("field.syntax.version", "V1")
     options.text("replace.null.with.default", "true")
@@ -98,7 +98,7 @@ def extract_field(part: Part, options: Options) -> Function:
     return part.changed(change)
 
 
-def flatten(part: Part, options: Options) -> Function:
+def flatten(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Make fields of the fields of inner objects."""
     delimiter = options.text("delimiter", ".")
 
@@ -112,7 +112,7 @@ def flatten(part: Part, options: Options) -> Function:
     return part.changed(lambda fields, _: dict(pairs(fields, "")))
 
 
-def cast(part: Part, options: Options) -> Function:
+def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Convert fields, or the whole key or value, to other types."""
     spec = options.texts("spec")
     options.text("replace.null.with.default", "true")
@@ -141,7 +141,7 @@ def cast(part: Part, options: Options) -> Function:
     )
 
 
-def timestamp_converter(part: Part, options: Options) -> Function:
+def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
     """Convert a time between text and a number."""
     field, target = options.text("field", ""), options.text("target.type")
     pattern, precision = options.text("format", ""), options.text("unix.precision", "milliseconds")
@@ -173,9 +173,9 @@ def timestamp_converter(part: Part, options: Options) -> Function:
     return part.changed(lambda fields, record: fields | {field: converted(fields.get(field), record)})
 
 
-def value_to_key(options: Options) -> Function:
+def value_to_key(options: TransformOptions) -> FieldTransform:
     """Make the key of fields of the value."""
-    names, value = options.texts("fields"), Part("value")
+    names, value = options.texts("fields"), KeyOrValue("value")
     options.text("replace.null.with.default", "true")
 
     def apply(record: Record) -> Record:
@@ -186,7 +186,7 @@ def value_to_key(options: Options) -> Function:
     return apply
 
 
-def _pair(options: Options, setting: str, text: str) -> tuple[str, str]:
+def _pair(options: TransformOptions, setting: str, text: str) -> tuple[str, str]:
     name, colon, other = text.partition(":")
     if not colon:
         raise ConfigError(f"{options.name}.{setting} has {text!r:.50}.", hint="Write NAME:VALUE.")

@@ -8,14 +8,14 @@ from ottla.client import ConfigError
 
 from ..model import Record
 from ..tasks.encoding import encoded
-from .options import Options
-from .parts import Part
+from .options import TransformOptions
+from .parts import KeyOrValue
 from .times import TimeFormat
 
-Function = Callable[[Record], Record | None]
+RecordTransform = Callable[[Record], Record | None]
 
 
-def regex_router(options: Options) -> Function:
+def regex_router(options: TransformOptions) -> RecordTransform:
     """Rename topics that match a pattern as a whole."""
     try:
         pattern = re.compile(options.text("regex"))
@@ -31,7 +31,7 @@ def regex_router(options: Options) -> Function:
     return apply
 
 
-def timestamp_router(options: Options) -> Function:
+def timestamp_router(options: TransformOptions) -> RecordTransform:
     """Add the time of a record to its topic."""
     name, format_ = (
         options.text("topic.format", "${topic}-${timestamp}"),
@@ -47,12 +47,12 @@ def timestamp_router(options: Options) -> Function:
     return apply
 
 
-def filter_out(options: Options) -> Function:
+def filter_out(options: TransformOptions) -> RecordTransform:
     """Leave out all records, or those that its predicate chooses."""
     return lambda _: None
 
 
-def set_schema_metadata(options: Options) -> Function:
+def set_schema_metadata(options: TransformOptions) -> RecordTransform:
     """Do nothing: JSON has no schema."""
     options.text("schema.name", "")
     options.text("schema.version", "")
@@ -60,7 +60,7 @@ def set_schema_metadata(options: Options) -> Function:
     return lambda record: record
 
 
-def insert_header(options: Options) -> Function:
+def insert_header(options: TransformOptions) -> RecordTransform:
     """Add a header."""
     header = options.text("header"), options.text("value.literal").encode()
 
@@ -71,7 +71,7 @@ def insert_header(options: Options) -> Function:
     return apply
 
 
-def drop_headers(options: Options) -> Function:
+def drop_headers(options: TransformOptions) -> RecordTransform:
     """Leave out headers."""
     names = set(options.texts("headers"))
 
@@ -82,7 +82,7 @@ def drop_headers(options: Options) -> Function:
     return apply
 
 
-def header_from(part: Part, options: Options) -> Function:
+def header_from(part: KeyOrValue, options: TransformOptions) -> RecordTransform:
     """Copy or move fields into headers."""
     fields, headers, operation = options.texts("fields"), options.texts("headers"), options.text("operation")
     options.text("replace.null.with.default", "true")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from ottla.client import ConfigError
 
 
-class Options:
+class TransformOptions:
     """Settings by name. ``check_all_used`` names those that nobody has asked for."""
 
     def __init__(self, name: str, given: Mapping[str, str]) -> None:

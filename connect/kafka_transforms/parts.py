@@ -10,11 +10,11 @@ from ..model import Bad, Record
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)  # with all digits
 
-Change = Callable[[Any, Record], Any]
+ChangeValue = Callable[[Any, Record], Any]
 """Returns the new key or value for the present one."""
 
 
-class Part:
+class KeyOrValue:
     """The key or the value of records. JSON is decoded, and all other text stays text."""
 
     def __init__(self, name: str) -> None:
@@ -37,7 +37,7 @@ class Part:
             raise Bad(record, f"the {self.name} is no JSON object")
         return found
 
-    def changed(self, change: Change) -> Callable[[Record], Record]:
+    def changed(self, change: ChangeValue) -> Callable[[Record], Record]:
         """Return a transform that changes the fields. A missing key or value stays."""
 
         def apply(record: Record) -> Record:

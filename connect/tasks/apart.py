@@ -34,7 +34,7 @@ DROPPED_MAX = 5
 """So many successive records may be suspect for this reason. Then the destination is at fault."""
 
 
-class Outcome(NamedTuple):
+class WriteResult(NamedTuple):
     """The fate of a batch: the number of its first records that are done, and the bad ones among them.
 
     ``error`` is set unless the whole batch is done. The rest must come again.
@@ -57,11 +57,11 @@ def is_dropped(error: Exception) -> bool:
     return is_known or by_name or (isinstance(error, OSError) and error.errno in DROPPED)
 
 
-Write = Callable[[Batch], Awaitable[object]]
+WriteBatch = Callable[[Batch], Awaitable[object]]
 """Writes records. It returns False if none of them has reached the destination, because transforms dropped them."""
 
 
-class Policy(NamedTuple):
+class FailurePolicy(NamedTuple):
     """How a batch that fails is handled."""
 
     tolerates: bool = True
@@ -72,19 +72,19 @@ class Policy(NamedTuple):
     """Gets the bad records and the suspects that the next write passes. Its errors are raised."""
 
 
-async def write_apart(write: Write, batch: Batch, policy: Policy | None = None) -> Outcome:
+async def write_bisecting(write: WriteBatch, batch: Batch, policy: FailurePolicy | None = None) -> WriteResult:
     """Write a batch, and if it fails its halves, down to the records that fail alone.
 
     If the destination does not answer or raises DestinationError, no later record is tried. But if it ends the
     connection at a record again and again, later ones are tried directly after that.
     """
-    return await _Bisection(write, batch, policy or Policy()).run()
+    return await _Bisection(write, batch, policy or FailurePolicy()).run()
 
 
 class _Bisection:
-    """The state of one ``write_apart``."""
+    """The state of one ``write_bisecting``."""
 
-    def __init__(self, write: Write, batch: Batch, policy: Policy) -> None:
+    def __init__(self, write: WriteBatch, batch: Batch, policy: FailurePolicy) -> None:
         self._write = write
         self._batch = batch
         self._policy = policy
@@ -97,7 +97,7 @@ class _Bisection:
         self._merged_at = -1
         self._error: Exception | None = None
 
-    async def run(self) -> Outcome:
+    async def run(self) -> WriteResult:
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + FAILING_S
         while self._parts and len(self._suspects) < SINGLES_MAX and (self._error is None or now_s() < until_s):
@@ -119,10 +119,10 @@ class _Bisection:
             if self._done > done:
                 until_s = now_s() + FAILING_S
         if self._done == len(self._batch):
-            return Outcome(self._done, self._bad, None)
+            return WriteResult(self._done, self._bad, None)
         if self._suspects and self._error is not None and not is_away(self._error):
             self._error.add_note(f"The sink is held at {name_of(self._suspects[0].record)}.")
-        return Outcome(self._done, self._bad, self._error)
+        return WriteResult(self._done, self._bad, self._error)
 
     def _next_part(self) -> Batch | None:
         """Return the records to write next, or None if none may pass the suspects."""
@@ -229,7 +229,7 @@ def _fields(record: Record) -> frozenset[str | None]:
     return frozenset((None, *value)) if isinstance(value, dict) else frozenset((None,))
 
 
-async def _write_one(write: Write, part: Batch) -> object:
+async def _write_one(write: WriteBatch, part: Batch) -> object:
     """Write a single record, again if the destination ends the connection. Raises the last error."""
     for _ in range(DROPS - 1):
         try:

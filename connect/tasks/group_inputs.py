@@ -13,14 +13,15 @@ import msgspec
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
 from ottla.client.cluster.callbacks import CallbackFailed
 from ottla.client.group.positions import has_backlog, has_unfinished, stable_offsets
-from ottla.client.schemas.readable import Readable, ReadableCodec, Row
+from ottla.client.records import TopicPartitionKey
+from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
 
 from ..connector import Sink
-from ..model import Bad, Batch, Columns, Headers, Record, TopicPartition
+from ..model import Bad, Batch, Columns, Headers, Record
 from ..table_headers import BLOBS, QUOTED, UNSET
 from .dead_letters import bury
 from .ledger import OFFSETS
-from .progress import Progress
+from .progress import TaskProgress
 from .sink_positions import SinkPositions, TopicIds
 from .sink_task import SinkInputs, TopicsChanged
 
@@ -36,7 +37,7 @@ READ_BYTES = 16 << 20
 """The bytes that a sink reads at once, unless its batches are larger."""
 
 
-class GroupInputs:
+class SinkGroupInputs:
     """See SinkInputs. ``readable`` turns records with a schema into JSON, which all sinks understand."""
 
     def __init__(
@@ -87,24 +88,30 @@ class GroupInputs:
         owned = self._consumer.assignment
         return [columns for columns in found if (columns.topic, columns.partition) in owned]
 
-    async def commit(self, ends: Mapping[TopicPartition, int]) -> None:
+    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """See SinkInputs.commit."""
         owned = self._consumer.assignment
         await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
 
 
-def _row_headers(headers: Headers, raw_key: bytes | None, key: Row, value: Row) -> Headers:
+def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: JsonRow) -> Headers:
     if key.data and key.data != raw_key and key.data.startswith(b'"'):
         headers = (*headers, (QUOTED, b""))
     described = (BLOBS, list(dict.fromkeys((*key.blobs, *value.blobs)))), (UNSET, value.unset)
     return (*headers, *((name, msgspec.json.encode(fields)) for name, fields in described if fields))
 
 
-class CheckedInputs(GroupInputs):
+class CheckedInputs(SinkGroupInputs):
     """Inputs whose positions are checked against their topics. See TrackedInputs."""
 
     def __init__(
-        self, client: Client, name: str, topics: Sequence[str], sink: Sink, positions: SinkPositions, progress: Progress
+        self,
+        client: Client,
+        name: str,
+        topics: Sequence[str],
+        sink: Sink,
+        positions: SinkPositions,
+        progress: TaskProgress,
     ) -> None:
         self.consumer = client.consumer(
             list(topics),
@@ -119,18 +126,18 @@ class CheckedInputs(GroupInputs):
         self._client = client
         self._positions = positions
         self._progress = progress
-        self._begun: set[TopicPartition] = set()
+        self._begun: set[TopicPartitionKey] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
         self._blocked_s: dict[
-            tuple[TopicPartition, int | None], float
+            tuple[TopicPartitionKey, int | None], float
         ] = {}  # since when a last stable offset has not moved
 
     def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         return self._consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
 
-    async def _begin(self, places: Collection[TopicPartition]) -> None:
+    async def _begin(self, places: Collection[TopicPartitionKey]) -> None:
         self._begun.difference_update(places)
         self._left = [columns for columns in self._left if (columns.topic, columns.partition) not in places]
         with self._progress.calling("the positions of the sink"):
@@ -164,7 +171,7 @@ class CheckedInputs(GroupInputs):
         await self._positions.claim(self._consumer, firsts)
         return batch
 
-    async def commit(self, ends: Mapping[TopicPartition, int]) -> None:
+    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """See SinkInputs.commit."""
         await self._positions.commit(self._consumer, ends)
 
@@ -178,7 +185,7 @@ class CheckedInputs(GroupInputs):
         is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records on their way
         return bool(self._left) or is_holding or has_backlog(consumer)
 
-    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """See TrackedInputs.wrote."""
         self._positions.wrote(ends)
 
@@ -215,10 +222,10 @@ async def group_inputs(
     topics: Sequence[str],
     sink: Sink,
     offsets: str = OFFSETS,
-    progress: Progress | None = None,
+    progress: TaskProgress | None = None,
 ) -> AsyncIterator[SinkInputs]:
     """Join the sink's group for the topics that exist, or wait for the first."""
-    progress = progress or Progress(name)
+    progress = progress or TaskProgress(name)
     while True:
         present = await _existing(client, topics)
         missing = [topic for topic in topics if topic not in present]
@@ -253,7 +260,7 @@ async def _existing(client: Client, topics: Sequence[str]) -> list[str]:
     return found
 
 
-async def _bury(client: Client, name: str, progress: Progress, bad: list[Bad]) -> None:
+async def _bury(client: Client, name: str, progress: TaskProgress, bad: list[Bad]) -> None:
     await bury(client, name, bad)
     for each in bad:
         progress.dead_letter(each)

@@ -59,7 +59,7 @@ class SourceOutputs(Protocol):
         """Wait until there is room for more records."""
 
 
-class SourceLedger(Protocol):
+class OffsetStore(Protocol):
     """Positions and transactions of one task."""
 
     async def positions(self) -> Mapping[bytes, Any]:
@@ -81,7 +81,7 @@ class _Columns(NamedTuple):
 class _Outputs:
     """Writes to the cluster. Records wait here as columns until ``room``, which costs less than sending each."""
 
-    def __init__(self, name: str, transaction: Transaction[bytes, bytes], ledger: "ClusterLedger") -> None:
+    def __init__(self, name: str, transaction: Transaction[bytes, bytes], ledger: "ClusterOffsetStore") -> None:
         self._name = name
         self._transaction = transaction
         self._ledger = ledger
@@ -186,7 +186,7 @@ def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
     return len(value or b"") + len(key or b"") + sum(len(name) + len(text or b"") for name, text in headers)
 
 
-class ClusterLedger:
+class ClusterOffsetStore:
     """The ledger of a connector on a cluster. Use the same one for all its attempts.
 
     It remembers in ``limits`` which topics have refused a record for its size. Later ones of such a size are dead
@@ -204,7 +204,7 @@ class ClusterLedger:
         self.topics: set[str] = set()
 
     async def positions(self) -> Mapping[bytes, Any]:
-        """See SourceLedger.positions."""
+        """See OffsetStore.positions."""
         await create_compacted(self._client, self.offsets, OFFSETS_PARTITIONS)
         async with self._client.transaction(self._id):
             pass  # ends what an earlier task has left open, and refuses its further writes
@@ -217,7 +217,7 @@ class ClusterLedger:
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[_Outputs]:
-        """See SourceLedger.begin."""
+        """See OffsetStore.begin."""
         async with self._client.transaction(self._id, timeout_s=TRANSACTION_S) as transaction:
             yield _Outputs(self._name, transaction, self)
 

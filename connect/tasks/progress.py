@@ -21,7 +21,7 @@ LINES_MAX, LINES_S = 10, 60.0
 REASON_MAX = 500
 
 
-class Progress:
+class TaskProgress:
     """The lag of a task, and its reasons to wait. ``watch`` logs them."""
 
     def __init__(self, name: str = "", now_s: Callable[[], float] = time.monotonic) -> None:

@@ -1,7 +1,7 @@
 """The position of a sink: where it begins in each partition, and whether that position still belongs to the topic.
 
 A sink has the commit of its group, which names the topic's id, and perhaps an offset in its destination. The commit
-also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a ``Note`` that
+also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a ``CommitMetadata`` that
 relates the two. A commit disappears with its topic, so the ids of the topics of a sink that depends on offsets are
 stored like the positions of a source.
 
@@ -22,9 +22,10 @@ from ottla.client.group.positions import (
     finished_offsets,
     topic_id_of,
 )
+from ottla.client.records import TopicPartitionKey
 
 from ..connector import Sink
-from ..model import Bad, Record, TopicPartition
+from ..model import Bad, Record
 from .calls import call
 from .encoding import position_value, unit_key
 from .ledger import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
@@ -35,7 +36,7 @@ log = logging.getLogger("ottla.connect")
 PASSED = "the sink could not write it, but wrote later records, and was interrupted before it stored the cause"
 
 
-class Note(msgspec.Struct, frozen=True, omit_defaults=True):
+class CommitMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata of a sink's commit."""
 
     written: int | None = None
@@ -46,17 +47,17 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     """The topic's partition count. The sink must read partitions that were added later from offset 0."""
 
 
-class Positions(NamedTuple):
+class PartitionOffsets(NamedTuple):
     """What is known about a partition when a sink gets it."""
 
     start: int
     end: int
     committed: int | None = None
     stored: int | None = None  # in the destination
-    note: Note = Note()
+    note: CommitMetadata = CommitMetadata()
 
 
-def first_offset(name: str, place: TopicPartition, known: Positions, *, refills: bool = False) -> int:
+def first_offset(name: str, place: TopicPartitionKey, known: PartitionOffsets, *, refills: bool = False) -> int:
     """Return where a sink begins. Raises ConfigError if that would hide a gap. See Sink.refills_destination."""
     start, end, committed, stored, note = known
     partition, group = f"{place[0]}-{place[1]}", f"connect-{name}"
@@ -91,7 +92,7 @@ def first_offset(name: str, place: TopicPartition, known: Positions, *, refills:
             f"the offsets {offset} to {start - 1} of {partition} were deleted before the sink had written them.",
             hint=f"To go on without them, run: ottla group seek {group} --to {place[0]}:{place[1]}:{start}",
         )
-    if committed is not None and offset == stored != committed and note == Note():
+    if committed is not None and offset == stored != committed and note == CommitMetadata():
         log.warning(
             "%s ignores the offset %d of its group in %s, because the destination is at %d. To move the sink, stop it, "
             "remove its position from the destination, and then run: ottla group seek %s",
@@ -176,11 +177,11 @@ class SinkPositions:
         self._sink = sink
         self._ids = ids
         self._bury = bury
-        self._committed: dict[TopicPartition, int] = {}  # by this member, since it has got the partition
-        self._written: dict[TopicPartition, int] = {}
+        self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since it has got the partition
+        self._written: dict[TopicPartitionKey, int] = {}
         self._partitions: dict[str, int] = {}
 
-    async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartition]) -> None:
+    async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartitionKey]) -> None:
         """Move newly assigned partitions to their first offsets. Raises ConfigError."""
         sink = self._sink
         ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in places}
@@ -192,14 +193,14 @@ class SinkPositions:
         await self._ids.check(ids)
         stored = await call(sink.offsets, list(places))
         commits = await fetch_commits(consumer, places)
-        starts: Mapping[TopicPartition, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
-        ends: Mapping[TopicPartition, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
+        starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
+        ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         counts = {topic: len((await self._client.cluster.topic(topic)).partitions) for topic in ids}
         for topic, partition in places:
             counts[topic] = max(counts[topic], partition + 1)
         for place in places:
             committed, metadata = commits.get(place, (None, ""))
-            known = Positions(starts[place], ends[place], committed, stored.get(place), _note(metadata))
+            known = PartitionOffsets(starts[place], ends[place], committed, stored.get(place), _note(metadata))
             if committed is None and known.stored is None and known.start > 0:
                 known = await self._without_commit(consumer, place, known, counts[place[0]])
             offset = first_offset(self._name, place, known, refills=sink.refills_destination)
@@ -215,8 +216,8 @@ class SinkPositions:
         self._partitions.update(counts)
 
     async def _without_commit(
-        self, consumer: GroupConsumer[bytes, bytes], place: TopicPartition, known: Positions, count: int
-    ) -> Positions:
+        self, consumer: GroupConsumer[bytes, bytes], place: TopicPartitionKey, known: PartitionOffsets, count: int
+    ) -> PartitionOffsets:
         """Return the positions of a trimmed partition without a commit. One that was added begins at offset 0."""
         notes = [_note(each) for each in await fetch_topic_metadata(consumer, place[0], count)]
         if any(note.partitions is not None and note.partitions <= place[1] for note in notes):
@@ -226,7 +227,7 @@ class SinkPositions:
             log.warning(message, self._name, *place, known.start)
         return known
 
-    async def _bury_passed(self, place: TopicPartition, begin: int, end: int) -> None:
+    async def _bury_passed(self, place: TopicPartitionKey, begin: int, end: int) -> None:
         """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
         bad = []
         async with self._client.consumer(place[0], partitions=[place[1]], start=begin) as consumer:
@@ -239,7 +240,7 @@ class SinkPositions:
                 bad[-1].identity = self._sink.identity_fields(record)
         await self._bury(bad)
 
-    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """See TrackedInputs.wrote."""
         if stores_offsets(self._sink):
             self._written.update(ends)
@@ -247,14 +248,16 @@ class SinkPositions:
     async def commit(
         self,
         consumer: GroupConsumer[bytes, bytes],
-        offsets: Mapping[TopicPartition, int],
-        suspects_ends: Mapping[TopicPartition, int] | None = None,
+        offsets: Mapping[TopicPartitionKey, int],
+        suspects_ends: Mapping[TopicPartitionKey, int] | None = None,
     ) -> None:
         """Commit offsets of the partitions that the member still has."""
         commits = {}
         for place in offsets.keys() & consumer.assignment:
-            note = Note(self._written.get(place), (suspects_ends or {}).get(place), self._partitions.get(place[0]))
-            commits[place] = offsets[place], "" if note == Note() else msgspec.json.encode(note).decode()
+            note = CommitMetadata(
+                self._written.get(place), (suspects_ends or {}).get(place), self._partitions.get(place[0])
+            )
+            commits[place] = offsets[place], "" if note == CommitMetadata() else msgspec.json.encode(note).decode()
         await commit_with_metadata(consumer, commits)
         self._committed.update({place: offset for place, (offset, _) in commits.items()})
 
@@ -264,20 +267,20 @@ class SinkPositions:
         ends = {(each.topic, each.partition or 0): (each.offset or 0) + 1 for each in records}
         await self.commit(consumer, firsts, ends)
 
-    async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartition, int]) -> None:
+    async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartitionKey, int]) -> None:
         """Commit the first offsets before the first write, so that a later gap is noticed and an old note is gone."""
         if new := {place: offset for place, offset in firsts.items() if place not in self._committed}:
             await self.commit(consumer, new)
 
-    async def advance(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartition]) -> None:
+    async def advance(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartitionKey]) -> None:
         """Commit past transaction markers while all records are written, so that their deletion is no gap."""
         finished = finished_offsets(consumer, places)
         if new := {place: offset for place, offset in finished.items() if offset > self._committed.get(place, -1)}:
             await self.commit(consumer, new)
 
 
-def _note(metadata: str) -> Note:
+def _note(metadata: str) -> CommitMetadata:
     try:
-        return msgspec.json.decode(metadata, type=Note)
+        return msgspec.json.decode(metadata, type=CommitMetadata)
     except msgspec.DecodeError:  # it is empty, or that of another program
-        return Note()
+        return CommitMetadata()

@@ -7,17 +7,18 @@ from copy import copy
 from typing import Protocol, runtime_checkable
 
 from ottla.client import ConfigError
+from ottla.client.records import TopicPartitionKey
 
 from ..connector import Sink
-from ..model import Bad, Batch, DestinationError, Origin, Record, TopicPartition
+from ..model import Bad, Batch, DestinationError, Origin, Record
 from ..table_headers import TRUNCATE, header
-from .apart import Policy, index_of, is_dropped, write_apart
+from .apart import FailurePolicy, index_of, is_dropped, write_bisecting
 from .calls import call
 from .encoding import encoded, field_values, json_fields
-from .progress import Progress
+from .progress import TaskProgress
 from .transforms import UNCHANGED, Transform
 
-Bury = Callable[[list[Bad]], Awaitable[None]]
+WriteDeadLetters = Callable[[list[Bad]], Awaitable[None]]
 
 NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove the earlier rows from the destination"
 
@@ -28,7 +29,7 @@ class SinkInputs(Protocol):
     async def read(self) -> Batch:
         """Return the next records of any partitions. Waits for at least one. May raise TopicsChanged."""
 
-    async def commit(self, ends: Mapping[TopicPartition, int]) -> None:
+    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """Store how far the sink has written."""
 
 
@@ -39,7 +40,7 @@ class TrackedInputs(Protocol):
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned, or that is not known yet."""
 
-    def wrote(self, ends: Mapping[TopicPartition, int]) -> None:
+    def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """Note the offsets that the destination has stored."""
 
     async def suspect(self, records: Sequence[Record]) -> None:
@@ -50,7 +51,7 @@ class TopicsChanged(Exception):
     """A topic of the sink was created or deleted, so it must join its group again."""
 
 
-Join = Callable[[Sink], AbstractAsyncContextManager[SinkInputs]]
+JoinGroup = Callable[[Sink], AbstractAsyncContextManager[SinkInputs]]
 
 
 def stores_offsets(sink: Sink) -> bool:
@@ -65,22 +66,29 @@ class SinkTask:
     """
 
     def __init__(
-        self, sink: Sink, join: Join, bury: Bury, transform: Transform = UNCHANGED, progress: Progress | None = None
+        self,
+        sink: Sink,
+        join: JoinGroup,
+        bury: WriteDeadLetters,
+        transform: Transform = UNCHANGED,
+        progress: TaskProgress | None = None,
     ) -> None:
         self._sink = sink
         self._join = join
         self._bury = bury
         self._transform = transform
-        self.progress = progress or Progress(sink.connector_name)
+        self.progress = progress or TaskProgress(sink.connector_name)
         self.records = 0
         self.has_begun = False  # whether the destination has answered
         self._is_reading = self._is_ending = False
         self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
-        self._routes: dict[TopicPartition, TopicPartition] = {}  # from which partition the records of a routed one come
+        self._routes: dict[
+            TopicPartitionKey, TopicPartitionKey
+        ] = {}  # from which partition the records of a routed one come
         # Of the current batch:
-        self._ahead: dict[TopicPartition, int] = {}  # where the destination is, if that is further
+        self._ahead: dict[TopicPartitionKey, int] = {}  # where the destination is, if that is further
         self._buried = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
 
@@ -140,7 +148,7 @@ class SinkTask:
                 self.progress.complete(read_s)
 
     async def _write_part(self, part: Batch) -> bool:
-        """See apart.Write. A Bad that it raises has the record as it was read."""
+        """See apart.WriteBatch. A Bad that it raises has the record as it was read."""
         if self._is_ending:  # the parts of a batch that has failed come again at the next start
             raise ConnectionError("the sink ends")
         made, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)
@@ -248,8 +256,8 @@ class SinkTask:
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
         self._ahead, self._buried, self._suspects = {}, 0, []
         before_write = self._before_write if stores_offsets(self._sink) else None
-        policy = Policy(self._sink.errors_tolerance != "none", self._replays, before_write)
-        outcome = await write_apart(self._write_part, batch, policy)
+        policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
+        outcome = await write_bisecting(self._write_part, batch, policy)
         await self._bury_new(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
         if outcome.done:

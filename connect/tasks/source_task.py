@@ -12,8 +12,8 @@ from ..connector import Source
 from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
 from .calls import call, iterate
 from .encoding import size_of, unit_key
-from .ledger import SourceLedger, SourceOutputs
-from .progress import SLOW_S, Progress, not_tolerated
+from .ledger import OffsetStore, SourceOutputs
+from .progress import SLOW_S, TaskProgress, not_tolerated
 from .schemas import Form, NoSchema
 from .transforms import UNCHANGED, Transform
 
@@ -29,7 +29,7 @@ SINGLE = (Record, Records, Bad, Position)
 SILENT = "the source to yield a record or CaughtUp"
 NO_RESPONSE = "its origin to respond"
 
-Bury = Callable[[SourceOutputs, Bad], None]
+WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 
 
 class SourceTask:
@@ -43,13 +43,13 @@ class SourceTask:
     def __init__(
         self,
         source: Source,
-        ledger: SourceLedger,
-        bury: Bury,
+        ledger: OffsetStore,
+        bury: WriteDeadLetter,
         transform: Transform = UNCHANGED,
         again_s: float = AGAIN_S,
         quiet_commit_s: float = QUIET_COMMIT_S,
         form: Form | None = None,
-        progress: Progress | None = None,
+        progress: TaskProgress | None = None,
     ) -> None:
         self._source = source
         self._ledger = ledger
@@ -76,7 +76,7 @@ class SourceTask:
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
-        self.progress = progress or Progress(source.connector_name)
+        self.progress = progress or TaskProgress(source.connector_name)
         self.records = 0
         self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
 

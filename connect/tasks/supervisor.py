@@ -23,7 +23,7 @@ REPORT_EVERY_S = 60.0
 """The same failure is logged again after this time. One that differs is logged at once."""
 
 
-class State(StrEnum):
+class ConnectorStatus(StrEnum):
     """The states of a connector, by Kafka Connect's names."""
 
     UNASSIGNED = "UNASSIGNED"
@@ -43,7 +43,7 @@ class Supervisor:
     def __init__(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
         self.name = name
         self._work = work
-        self.state = State.RUNNING
+        self.state = ConnectorStatus.RUNNING
         self.trace: str | None = None
         self.restarts = 0
         self.held_by = ""  # the message of the last failure, if it is a DestinationError
@@ -55,16 +55,16 @@ class Supervisor:
         reported = ""
         while True:
             began_s = loop.time()
-            self.state = State.RUNNING
+            self.state = ConnectorStatus.RUNNING
             try:
                 await self._work()
                 return
             except ConfigError as error:
-                self.state, self.trace = State.FAILED, str(error)
+                self.state, self.trace = ConnectorStatus.FAILED, str(error)
                 raise
             except Exception as error:
                 if is_invalid_topic(error):
-                    self.state, self.trace = State.FAILED, str(error)
+                    self.state, self.trace = ConnectorStatus.FAILED, str(error)
                     raise ConfigError(f"the name of a topic is wrong: {error.__cause__ or error}") from error
                 self.trace = hide("".join(traceback.format_exception(error)))
                 if loop.time() - began_s > GOOD_S:
@@ -79,7 +79,7 @@ class Supervisor:
                         log.warning("%s is held, and waiting for the destination: %s", self.name, self.held_by)
                     else:
                         log.warning("%s failed, and tries again: %s", self.name, message + notes_of(error))
-            self.state = State.RESTARTING
+            self.state = ConnectorStatus.RESTARTING
             self.restarts += 1
             await asyncio.sleep(pause_s * random.uniform(0.8, 1.0))
             pause_s = min(2 * pause_s, PAUSE_MAX_S)

@@ -16,10 +16,10 @@ from .encoding import encoded
 log = logging.getLogger("ottla.connect")
 
 Transform = Callable[[Record], Iterable[Record]]
-Fields = dict[str, msgspec.Raw]
+RawFields = dict[str, msgspec.Raw]
 ENCODED_TYPES = ("bytea", "json", "jsonb")
 """Without its type, a sink takes such a value for another one."""
-_FIELDS, _EXACT = msgspec.json.Decoder(Fields), msgspec.json.Decoder(float_hook=Decimal)
+_FIELDS, _EXACT = msgspec.json.Decoder(RawFields), msgspec.json.Decoder(float_hook=Decimal)
 
 
 def UNCHANGED(record: Record) -> Iterable[Record]:
@@ -76,7 +76,9 @@ class _HeaderCorrector:
             if not (is_stale := name in new and text == given.get(name)) or new[name]
         )
 
-    def _described(self, made: Record, topic: str, given: dict[str, bytes], old: Fields, new: Fields) -> dict[str, Any]:
+    def _described(
+        self, made: Record, topic: str, given: dict[str, bytes], old: RawFields, new: RawFields
+    ) -> dict[str, Any]:
         """Return the new content of each header."""
         key, nulls, blobs = (parse_names(given.get(name, b"[]")) for name in (KEY, NULLS, BLOBS))
         table = parse_table(given[TABLE]) if TABLE in given else None
@@ -105,7 +107,7 @@ class _HeaderCorrector:
             BLOBS: list(dict.fromkeys([*(kept[name] for name in blobs if name in kept), *binary])),
         }
 
-    def _unchanged(self, old: Fields, new: Fields, learned: dict[str, str]) -> dict[str, str]:
+    def _unchanged(self, old: RawFields, new: RawFields, learned: dict[str, str]) -> dict[str, str]:
         """Return the new name of each field whose value has stayed."""
         kept: dict[str, str] = {}
         for name, value in old.items():
@@ -121,7 +123,7 @@ class _HeaderCorrector:
                 kept[name] = learned[name] = targets[0]
         return kept
 
-    def _warn_if_present(self, topic: str, name: str, old: Fields, new: Fields) -> None:
+    def _warn_if_present(self, topic: str, name: str, old: RawFields, new: RawFields) -> None:
         """Warn once about a field that has lost its type, unless it was removed."""
         if (topic, name) in self._warned:
             return
@@ -130,7 +132,7 @@ class _HeaderCorrector:
             log.warning("a transform changes or renames %s in %s, so sinks get it without its type", name, topic)
 
 
-def _fields(value: bytes | None) -> Fields:
+def _fields(value: bytes | None) -> RawFields:
     with suppress(msgspec.DecodeError, UnicodeDecodeError):
         return _FIELDS.decode(value or b"{}")
     return {}

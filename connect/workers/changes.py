@@ -10,8 +10,8 @@ import msgspec
 from ottla.client import Client, Fenced, TransactionAborted, connect
 from ottla.client.administration.permissions import check_permission
 
-from .configs import Configs, Records
-from .groups import Group
+from .configs import ConfigRecords, Configs
+from .groups import WorkerGroup
 from .overview import read_configs
 
 TRIES = 20
@@ -19,7 +19,7 @@ PAUSE_S = 0.1
 PATIENCE_S = 10.0
 """If a process dies in the midst of a change, others see no further changes for this time."""
 
-Decide = Callable[[Configs], Records]
+DecideConfigChange = Callable[[Configs], ConfigRecords]
 """Reads the connectors, and returns what is to be written. May raise an error."""
 
 
@@ -28,22 +28,22 @@ def encoded(value: Any) -> bytes | None:
     return None if value is None else msgspec.json.encode(value)
 
 
-async def change(servers: str, group: Group, decide: Decide) -> int:
+async def change(servers: str, group: WorkerGroup, decide: DecideConfigChange) -> int:
     """Write what ``decide`` returns for the newest connectors, and return the last offset, or -1 without a change."""
     return await change_through(lambda: connect(servers), group, decide)
 
 
-async def check_may_change(client: Client, group: Group) -> None:
+async def check_may_change(client: Client, group: WorkerGroup) -> None:
     """Raise NotAuthorized if the client lacks a permission that ``change`` needs."""
     await check_permission(client.cluster, "write", "transactional-id", _transactional_id(group))
     await check_permission(client.cluster, "write", "topic", group.configs)
 
 
-def _transactional_id(group: Group) -> str:
+def _transactional_id(group: WorkerGroup) -> str:
     return f"connect-cluster-{group.name}"
 
 
-async def change_through(new_client: Callable[[], Client], group: Group, decide: Decide) -> int:
+async def change_through(new_client: Callable[[], Client], group: WorkerGroup, decide: DecideConfigChange) -> int:
     """Do what ``change`` does. ``new_client`` makes a client for each attempt.
 
     Each change takes over one transactional id. So if two processes change something at once, one of them cannot

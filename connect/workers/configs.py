@@ -4,18 +4,18 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from ..tasks.supervisor import State
-from .placement import Task
+from ..tasks.supervisor import ConnectorStatus
+from .placement import ConnectorTaskId
 from .properties import Properties, is_sink, task_count
 
-Records = dict[str, Any]
+ConfigRecords = dict[str, Any]
 """Keys and values for the topic of configs. None deletes a key."""
 
-CONNECTOR, TARGET, SLOTS, REMOVED = "connector-", "target-state-", "slots-", "removed-"
+CONNECTOR, TARGET, SLOTS_KEY, REMOVED = "connector-", "target-state-", "slots-", "removed-"
 RESTART, RESTART_TASK = "restart-connector-", "restart-task-"
 
 
-class Target(StrEnum):
+class TargetState(StrEnum):
     """The state that a connector should have."""
 
     STARTED = "STARTED"
@@ -23,7 +23,11 @@ class Target(StrEnum):
     STOPPED = "STOPPED"
 
 
-STATES = {Target.STARTED: State.RUNNING, Target.PAUSED: State.PAUSED, Target.STOPPED: State.STOPPED}
+STATES = {
+    TargetState.STARTED: ConnectorStatus.RUNNING,
+    TargetState.PAUSED: ConnectorStatus.PAUSED,
+    TargetState.STOPPED: ConnectorStatus.STOPPED,
+}
 """The state of a connector that has become what it should."""
 
 
@@ -46,9 +50,9 @@ class Configs:
         self.connectors: dict[str, Properties] = {}
         self.removed: dict[str, Properties] = {}
         self.changed: dict[str, int] = {}
-        self.targets: dict[str, Target] = {}
+        self.targets: dict[str, TargetState] = {}
         self.slots: dict[str, list[int]] = {}
-        self.restarts: dict[str | Task, Restart] = {}
+        self.restarts: dict[str | ConnectorTaskId, Restart] = {}
 
     def replay(self, key: str, value: Any, offset: int) -> None:
         """Apply a record. Those that only Kafka Connect needs are ignored."""
@@ -67,13 +71,13 @@ class Configs:
             if value is None:
                 self.targets.pop(name, None)
             else:
-                self.targets[name] = Target(value.get("state.v2") or value["state"])
+                self.targets[name] = TargetState(value.get("state.v2") or value["state"])
         elif key.startswith(REMOVED):
             self.removed.pop(key.removeprefix(REMOVED), None)
             if value is not None:
                 self.removed[key.removeprefix(REMOVED)] = value["properties"]
-        elif key.startswith(SLOTS):
-            self.slots[key.removeprefix(SLOTS)] = [] if value is None else value["slots"]
+        elif key.startswith(SLOTS_KEY):
+            self.slots[key.removeprefix(SLOTS_KEY)] = [] if value is None else value["slots"]
         elif key.startswith(RESTART) and value is not None:
             self.restarts[key.removeprefix(RESTART)] = Restart(
                 offset, value["only-failed"] or not value["include-tasks"]
@@ -82,60 +86,60 @@ class Configs:
             name, _, number = key.removeprefix(RESTART_TASK).rpartition("-")
             self.restarts[name, int(number)] = Restart(offset, only_failed=False)
 
-    def target(self, name: str) -> Target:
+    def target(self, name: str) -> TargetState:
         """Return what should become of a connector."""
-        return self.targets.get(name, Target.STARTED)
+        return self.targets.get(name, TargetState.STARTED)
 
-    def tasks(self) -> list[Task]:
+    def tasks(self) -> list[ConnectorTaskId]:
         """Return the tasks that need a slot. A stopped connector has none, and a paused one keeps those that it has."""
-        found: list[Task] = []
+        found: list[ConnectorTaskId] = []
         for name, properties in self.connectors.items():
             target, count = self.target(name), task_count(properties)
-            if target is Target.PAUSED:
+            if target is TargetState.PAUSED:
                 count = min(count, len(self.slots.get(name, ())))
-            found += [(name, number) for number in range(0 if target is Target.STOPPED else count)]
+            found += [(name, number) for number in range(0 if target is TargetState.STOPPED else count)]
         return found
 
-    def placed(self) -> dict[Task, int]:
+    def placed(self) -> dict[ConnectorTaskId, int]:
         """Return the slot of each task that has one."""
         return {(name, number): slot for name, slots in self.slots.items() for number, slot in enumerate(slots)}
 
-    def restart(self, task: Task) -> Restart:
+    def restart(self, task: ConnectorTaskId) -> Restart:
         """Return the last request that concerns a task."""
         never = Restart(-1, only_failed=False)
         return max(self.restarts.get(task[0], never), self.restarts.get(task, never))
 
 
-def created(name: str, properties: Properties, target: Target | None = None) -> Records:
+def created(name: str, properties: Properties, target: TargetState | None = None) -> ConfigRecords:
     """Return the records for a new connector, or for new settings of one."""
     return {CONNECTOR + name: {"properties": dict(properties)}} | ({} if target is None else targeted(name, target))
 
 
-def targeted(name: str, target: Target) -> Records:
+def targeted(name: str, target: TargetState) -> ConfigRecords:
     """Return the records that start, pause or stop a connector."""
-    old = Target.PAUSED if target is Target.STOPPED else target  # for Kafka Connect before 3.5
+    old = TargetState.PAUSED if target is TargetState.STOPPED else target  # for Kafka Connect before 3.5
     return {TARGET + name: {"state": old, "state.v2": target}}
 
 
-def removed(name: str, properties: Properties) -> Records:
+def removed(name: str, properties: Properties) -> ConfigRecords:
     """Return the records that remove a connector. A source then takes away what it has left in the other system."""
     left = {} if is_sink(properties) else {REMOVED + name: {"properties": dict(properties)}}
-    return {**dict.fromkeys((CONNECTOR + name, TARGET + name, SLOTS + name)), **left}
+    return {**dict.fromkeys((CONNECTOR + name, TARGET + name, SLOTS_KEY + name)), **left}
 
 
-def restarted(name: str, *, include_tasks: bool, only_failed: bool) -> Records:
+def restarted(name: str, *, include_tasks: bool, only_failed: bool) -> ConfigRecords:
     """Return the record that restarts a connector. Without ``include_tasks`` only its failed tasks are concerned."""
     return {RESTART + name: {"include-tasks": include_tasks, "only-failed": only_failed}}
 
 
-def restarted_task(task: Task) -> Records:
+def restarted_task(task: ConnectorTaskId) -> ConfigRecords:
     """Return the record that restarts one task."""
     return {f"{RESTART_TASK}{task[0]}-{task[1]}": {}}
 
 
-def moved(before: Configs, placed: Mapping[Task, int]) -> Records:
+def moved(before: Configs, placed: Mapping[ConnectorTaskId, int]) -> ConfigRecords:
     """Return the records for tasks that sit in other slots than before."""
     slots: dict[str, list[int]] = {name: [] for name in before.slots if name in before.connectors}
     for (name, _), slot in sorted(placed.items()):
         slots.setdefault(name, []).append(slot)
-    return {SLOTS + name: {"slots": some} for name, some in slots.items() if before.slots.get(name) != some}
+    return {SLOTS_KEY + name: {"slots": some} for name, some in slots.items() if before.slots.get(name) != some}

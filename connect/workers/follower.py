@@ -17,7 +17,7 @@ Replay = Callable[[str, Any, int], None]
 """Gets the key of a record, its value from JSON, and its offset."""
 
 
-class Follower:
+class TopicReader:
     """Replays the records of a topic. ``changed`` is called after each batch.
 
     Records that are not JSON are ignored.

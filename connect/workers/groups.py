@@ -11,7 +11,7 @@ SLOTS = 60
 """The tasks of connectors sit in so many slots, which the workers share."""
 
 
-class Group(NamedTuple):
+class WorkerGroup(NamedTuple):
     """A group's name, and those of its topics.
 
     * ``configs`` has the connectors as they should be, and the slot of each task.
@@ -27,17 +27,17 @@ class Group(NamedTuple):
     work: str
 
 
-def group_of(text: str = DEFAULT_GROUP) -> Group:
+def group_of(text: str = DEFAULT_GROUP) -> WorkerGroup:
     """Return the group ``NAME``, or ``NAME=CONFIGS,OFFSETS,STATUS`` with topics of other names. Raises ConfigError."""
     name, has_names, names = text.partition("=")
     topics = names.split(",") if has_names else [f"{name}-configs", f"{name}-offsets", f"{name}-status"]
     if not name or len(topics) != 3 or not all(topics):
         raise ConfigError(f"group is {text!r:.100}.", hint="Give NAME, or NAME=CONFIGS,OFFSETS,STATUS with its topics.")
     configs, offsets, status = topics
-    return Group(name, configs, offsets, status, f"{name}-work")
+    return WorkerGroup(name, configs, offsets, status, f"{name}-work")
 
 
-async def create_topics(client: Client, group: Group, *, validate_only: bool = False) -> None:
+async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bool = False) -> None:
     """Create the topics that are missing. Raises ConfigError if one of them would lose records."""
     for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
         await create_compacted(client, name, partitions, validate_only=validate_only)

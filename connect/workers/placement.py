@@ -5,11 +5,13 @@ from collections.abc import Collection, Mapping
 
 from .groups import SLOTS
 
-Task = tuple[str, int]
+ConnectorTaskId = tuple[str, int]
 """A connector's name and the number of one of its tasks."""
 
 
-def place(wanted: Collection[Task], placed: Mapping[Task, int], owners: Mapping[int, str]) -> dict[Task, int]:
+def place(
+    wanted: Collection[ConnectorTaskId], placed: Mapping[ConnectorTaskId, int], owners: Mapping[int, str]
+) -> dict[ConnectorTaskId, int]:
     """Return the slot of each task. ``owners`` has the worker of each slot.
 
     Tasks stay where they are. A new one goes to the worker with the fewest tasks, there into the emptiest slot. While

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping
 
-from ..tasks.supervisor import State
-from .groups import Group
+from ..tasks.supervisor import ConnectorStatus
+from .groups import WorkerGroup
 from .properties import Properties
 from .task_process import TaskProcess
 from .task_program import TaskSpec
@@ -12,10 +12,10 @@ TRIES = 10
 """After so many failures, in about five minutes, the other system counts as gone."""
 
 
-class Removals:
+class SourceRemover:
     """Runs ``Source.remove`` in processes of their own. ``changed`` is called for news."""
 
-    def __init__(self, servers: str, group: Group, changed: Callable[[], None]) -> None:
+    def __init__(self, servers: str, group: WorkerGroup, changed: Callable[[], None]) -> None:
         self._servers = servers
         self._group = group
         self._changed = changed
@@ -33,4 +33,4 @@ class Removals:
 
 
 def _is_done(process: TaskProcess) -> bool:
-    return process.state in (State.STOPPED, State.FAILED) or process.restarts >= TRIES
+    return process.state in (ConnectorStatus.STOPPED, ConnectorStatus.FAILED) or process.restarts >= TRIES

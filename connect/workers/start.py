@@ -6,20 +6,20 @@ from collections.abc import Collection
 from pathlib import Path
 
 from ottla.client import connect
-from ottla.client.cluster.visitors import Visitors, is_loopback
+from ottla.client.cluster.visitors import HttpAuthenticator, is_loopback
 from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
 
-from .groups import Group
+from .groups import WorkerGroup
 from .rest.access import read_secret
 from .rest.server import DEFAULT, listen, parse_address, serve
-from .worker import Place, Worker
+from .worker import ConnectWorker, WorkerLocation
 
 log = logging.getLogger("ottla.connect")
 
 
 async def run_worker(
     servers: str,
-    group: Group,
+    group: WorkerGroup,
     http: str | None = None,
     secret_file: str | None = None,
     allowed: Collection[str] = (),
@@ -35,10 +35,10 @@ async def run_worker(
     with listen(http) as port:
         number = port.getsockname()[1]
         async with connect(servers) as client:
-            place = Place(servers, group, f"{socket.gethostname()}:{number}")
-            worker = Worker(client, place)
+            place = WorkerLocation(servers, group, f"{socket.gethostname()}:{number}")
+            worker = ConnectWorker(client, place)
             restricted = None if is_loopback(host) else [_absolute(each) for each in allowed]
-            visitors = Visitors(client.cluster)
+            visitors = HttpAuthenticator(client.cluster)
             async with serve(port, worker, secret, restricted, visitors, WorkerTls(visitors, group.name, host, tls)):
                 log.info("A worker of the group %s runs. REST: http://%s:%d", group.name, host, number)
                 await worker.run()

@@ -3,8 +3,8 @@
 import re
 from typing import Any, NamedTuple
 
-from ..tasks.supervisor import State
-from .placement import Task
+from ..tasks.supervisor import ConnectorStatus
+from .placement import ConnectorTaskId
 
 CONNECTOR, TASK, TOPIC, WORKER = "status-connector-", "status-task-", "status-topic-", "worker-"
 
@@ -15,7 +15,7 @@ _GROUP_MARGIN = re.compile(r"^ +\| ?")
 class Status(NamedTuple):
     """The state of a connector or a task. ``trace`` says why it has failed, ``waiting`` what it waits for."""
 
-    state: State
+    state: ConnectorStatus
     worker_id: str
     version: str | None = None
     trace: str | None = None
@@ -44,7 +44,7 @@ class Statuses:
 
     def __init__(self) -> None:
         self.connectors: dict[str, Status] = {}
-        self.tasks: dict[Task, Status] = {}
+        self.tasks: dict[ConnectorTaskId, Status] = {}
         self.topics: dict[str, set[str]] = {}
         self.claims: dict[str, Claim] = {}
         self.owners: dict[int, str] = {}
@@ -70,9 +70,12 @@ class Statuses:
 
     def present(self, status: Status) -> Status:
         """Return a status as it is now: if its worker has ended, nobody runs the task."""
-        if status.worker_id in self.owners.values() or status.state in (State.PAUSED, State.STOPPED):
+        if status.worker_id in self.owners.values() or status.state in (
+            ConnectorStatus.PAUSED,
+            ConnectorStatus.STOPPED,
+        ):
             return status
-        return status._replace(state=State.UNASSIGNED, waiting="")
+        return status._replace(state=ConnectorStatus.UNASSIGNED, waiting="")
 
 
 def _put(statuses: dict[Any, Status], key: Any, value: Any) -> None:
@@ -80,7 +83,9 @@ def _put(statuses: dict[Any, Status], key: Any, value: Any) -> None:
         statuses.pop(key, None)
     else:
         version, trace = value.get("version"), value.get("trace")
-        statuses[key] = Status(State(value["state"]), value["worker_id"], version, trace, value.get("waiting", ""))
+        statuses[key] = Status(
+            ConnectorStatus(value["state"]), value["worker_id"], version, trace, value.get("waiting", "")
+        )
 
 
 def status_record(key: str, status: Status | None) -> tuple[str, Any]:
@@ -92,7 +97,7 @@ def status_record(key: str, status: Status | None) -> tuple[str, Any]:
     return key, {**value, "waiting": waiting} if waiting else value
 
 
-def topic_record(task: Task, topic: str, time_ms: int) -> tuple[str, Any]:
+def topic_record(task: ConnectorTaskId, topic: str, time_ms: int) -> tuple[str, Any]:
     """Return the record that says which topic a task uses."""
     about = {"name": topic, "connector": task[0], "task": task[1], "discoverTimestamp": time_ms}
     return f"{TOPIC}{topic}:connector-{task[0]}", {"topic": about}

@@ -17,7 +17,7 @@ from ottla.client import ConfigError
 from ottla.client.sizes import bytes_of
 
 from ..model import DestinationError
-from ..tasks.supervisor import State, Supervisor
+from ..tasks.supervisor import ConnectorStatus, Supervisor
 from .other_python import OtherPython
 from .properties import MEMORY
 from .task_program import STOP, Failure, Report, TaskSpec, run_task
@@ -45,7 +45,7 @@ class TaskProcess:
     def __init__(self, spec: TaskSpec, changed: Callable[[], None]) -> None:
         self.spec = spec
         self._changed = changed
-        self.state = State.UNASSIGNED
+        self.state = ConnectorStatus.UNASSIGNED
         self.trace: str | None = None
         self.report = Report()
         self.records = self.dead_letters = self.skipped = 0  # of earlier processes
@@ -64,7 +64,7 @@ class TaskProcess:
     @property
     def lag_s(self) -> float:
         """The time since it had done everything."""
-        is_done = self.state is State.RUNNING and self.report.is_idle
+        is_done = self.state is ConnectorStatus.RUNNING and self.report.is_idle
         return 0.0 if is_done else time.monotonic() - self._behind_since_s
 
     @property
@@ -138,7 +138,7 @@ class TaskProcess:
             self._process = self._channel = None
             code = await _end(process, writer)
         if self.spec.is_removed and failure is None and code == 0:
-            self.state = State.STOPPED
+            self.state = ConnectorStatus.STOPPED
             self._changed()
             return
         self._fail(failure or Failure(_ending(code), _ending(code), is_final=False))
@@ -148,11 +148,11 @@ class TaskProcess:
             self._behind_since_s = time.monotonic() - report.lag_s
         elif self.report.is_idle:  # an earlier version, in another Python environment
             self._behind_since_s = time.monotonic()
-        is_new = self.state is not State.RUNNING or (report.topics, report.waiting) != (
+        is_new = self.state is not ConnectorStatus.RUNNING or (report.topics, report.waiting) != (
             self.report.topics,
             self.waiting,
         )
-        self.report, self.state, self.trace = report, State.RUNNING, None
+        self.report, self.state, self.trace = report, ConnectorStatus.RUNNING, None
         if is_new:
             self._changed()
 
@@ -165,7 +165,10 @@ class TaskProcess:
         cause = "the destination" if failure.is_held else "its next attempt"
         waiting = "" if failure.is_final else f"{cause}: {failure.message}"
         self.report = Report(topics=self.report.topics, limits=self.report.limits, waiting=waiting)
-        self.state, self.trace = State.FAILED if failure.is_final else State.RESTARTING, failure.trace
+        self.state, self.trace = (
+            ConnectorStatus.FAILED if failure.is_final else ConnectorStatus.RESTARTING,
+            failure.trace,
+        )
         self._changed()
         if failure.is_held:
             raise DestinationError(failure.message)

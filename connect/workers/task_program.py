@@ -25,7 +25,7 @@ from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letters_of
-from ..tasks.ledger import ClusterLedger, forget_positions, stored_positions
+from ..tasks.ledger import ClusterOffsetStore, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import is_invalid_topic, notes_of
@@ -40,7 +40,7 @@ ORPHANED = 3
 
 
 class TaskSpec(NamedTuple):
-    """The task that a process runs, and where. ``limits`` are what earlier ones have learnt: see ClusterLedger.
+    """The task that a process runs, and where. ``limits`` are what earlier ones have learnt: see ClusterOffsetStore.
 
     With ``is_removed``, it only takes away what the source has left in the other system.
     """
@@ -99,7 +99,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
     threading.Thread(target=listen, args=(channel, stop), daemon=True).start()
     try:
         async with connect(spec.servers) as client:
-            ledger = ClusterLedger(client, spec.name, spec.group, spec.offsets)
+            ledger = ClusterOffsetStore(client, spec.name, spec.group, spec.offsets)
             ledger.limits.update(spec.limits)
             connector = checked(spec.name, spec.properties)
             if spec.is_removed:
@@ -152,7 +152,12 @@ class _Reports:
     """Sends figures whenever they have changed."""
 
     def __init__(
-        self, name: str, channel: socket.socket, task: SourceTask | SinkTask, ledger: ClusterLedger, topics: list[str]
+        self,
+        name: str,
+        channel: socket.socket,
+        task: SourceTask | SinkTask,
+        ledger: ClusterOffsetStore,
+        topics: list[str],
     ) -> None:
         self._channel = channel
         self._task = task

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 from ottla.client import Client, OttlaError, Producer
 from ottla.client.version import VERSION
 
-from ..tasks.supervisor import State
+from ..tasks.supervisor import ConnectorStatus
 from .changes import encoded
-from .configs import REMOVED, Configs, Target, moved
-from .follower import Follower
-from .groups import Group, create_topics
-from .placement import Task, place
-from .removals import Removals
+from .configs import REMOVED, Configs, TargetState, moved
+from .follower import TopicReader
+from .groups import WorkerGroup, create_topics
+from .placement import ConnectorTaskId, place
+from .removals import SourceRemover
 from .reporting import connector_records
 from .statuses import TASK, WORKER, Status, Statuses, status_record, topic_record
 from .task_process import TaskProcess
@@ -28,30 +28,30 @@ SESSION_S = 6.0
 PAUSE_S = 1.0
 
 
-class Place(NamedTuple):
+class WorkerLocation(NamedTuple):
     """Where a worker works. ``worker_id`` is the name that others see."""
 
     servers: str
-    group: Group
+    group: WorkerGroup
     worker_id: str
 
 
-class Worker:
+class ConnectWorker:
     """Runs tasks until it is cancelled. What should run is in ``configs``, and what does is in ``statuses``."""
 
-    def __init__(self, client: Client, place: Place) -> None:
+    def __init__(self, client: Client, place: WorkerLocation) -> None:
         self._client = client
         self.place = place
         self.configs, self.statuses = Configs(), Statuses()
-        self.follows_configs = Follower(client, place.group.configs, self.configs.replay, self._wake)
-        self._follows_statuses = Follower(client, place.group.status, self.statuses.replay, self._wake)
+        self.follows_configs = TopicReader(client, place.group.configs, self.configs.replay, self._wake)
+        self._follows_statuses = TopicReader(client, place.group.status, self.statuses.replay, self._wake)
         self._slots: set[int] = set()
-        self.tasks: dict[Task, TaskProcess] = {}
-        self._ending: dict[Task, asyncio.Task[None]] = {}
-        self._seen: dict[Task, int] = {}  # up to which offset the configs were considered for each task
-        self._told: set[tuple[Task, str]] = set()  # topics of running tasks that were written
+        self.tasks: dict[ConnectorTaskId, TaskProcess] = {}
+        self._ending: dict[ConnectorTaskId, asyncio.Task[None]] = {}
+        self._seen: dict[ConnectorTaskId, int] = {}  # up to which offset the configs were considered for each task
+        self._told: set[tuple[ConnectorTaskId, str]] = set()  # topics of running tasks that were written
         self._news, self._to_tell = asyncio.Event(), asyncio.Event()
-        self._removals = Removals(place.servers, place.group, self._wake)
+        self._removals = SourceRemover(place.servers, place.group, self._wake)
         self._producer: Producer[bytes, bytes] | None = None
 
     @property
@@ -136,14 +136,14 @@ class Worker:
             if self.is_ready:
                 self._look()
 
-    def _mine(self) -> set[Task]:
+    def _mine(self) -> set[ConnectorTaskId]:
         """Return the tasks in the slots of this worker."""
         placed = self.configs.placed()
         return {task for task in self.configs.tasks() if placed.get(task) in self._slots}
 
     def _look(self) -> None:
         """Begin and end tasks, so that those run that should."""
-        wanted = {task for task in self._mine() if self.configs.target(task[0]) is Target.STARTED}
+        wanted = {task for task in self._mine() if self.configs.target(task[0]) is TargetState.STARTED}
         for task, process in list(self.tasks.items()):
             if task not in wanted or self._needs_restart(task, process):
                 del self.tasks[task]
@@ -155,13 +155,13 @@ class Worker:
             self.tasks[task] = TaskProcess(spec._replace(group_topics=group[1:]), self._wake)
         self._seen = dict.fromkeys(self.tasks, self.configs.end)
 
-    def _needs_restart(self, task: Task, process: TaskProcess) -> bool:
+    def _needs_restart(self, task: ConnectorTaskId, process: TaskProcess) -> bool:
         seen, restart = self._seen[task], self.configs.restart(task)
-        if restart.offset >= seen and (not restart.only_failed or process.state is not State.RUNNING):
+        if restart.offset >= seen and (not restart.only_failed or process.state is not ConnectorStatus.RUNNING):
             return True
         return self.configs.changed[task[0]] >= seen
 
-    async def _end(self, task: Task, process: TaskProcess) -> None:
+    async def _end(self, task: ConnectorTaskId, process: TaskProcess) -> None:
         await process.stop()
         self._told = {each for each in self._told if each[0] != task}
         del self._ending[task]
@@ -215,19 +215,19 @@ class Worker:
             records += connector_records(self.configs, known, me)
         await self.write_statuses(records)
 
-    def _status(self, task: Task) -> Status:
+    def _status(self, task: ConnectorTaskId) -> Status:
         process, me = self.tasks.get(task), self.place.worker_id
-        if self.configs.target(task[0]) is Target.PAUSED:
-            return Status(State.PAUSED, me, VERSION)
+        if self.configs.target(task[0]) is TargetState.PAUSED:
+            return Status(ConnectorStatus.PAUSED, me, VERSION)
         if process is None:
-            return Status(State.UNASSIGNED, me, VERSION)
+            return Status(ConnectorStatus.UNASSIGNED, me, VERSION)
         return Status(process.state, me, VERSION, process.trace, process.waiting)
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:
         """Write into the topic of statuses."""
         await self._write(self._follows_statuses, self.place.group.status, records)
 
-    async def _write(self, follower: Follower, topic: str, records: Iterable[tuple[str, Any]]) -> None:
+    async def _write(self, follower: TopicReader, topic: str, records: Iterable[tuple[str, Any]]) -> None:
         """Write records, and wait until this worker has replayed them."""
         assert self._producer is not None
         sent = [self._producer.send_nowait(topic, encoded(value), key=key.encode()) for key, value in records]

@@ -39,7 +39,7 @@ class BatchHeader(Protocol):
     record_count: int
 
 
-class Columns:
+class DecodedColumns:
     """Records as one list per field; index 0 of each list is the first record."""
 
     __slots__ = ("headers", "keys", "offsets", "timestamps", "values")
@@ -51,14 +51,14 @@ class Columns:
         self.values: list[bytes | None] = []
         self.headers: list[tuple[Header, ...]] = []
 
-    def part(self, start: int, end: int | None = None) -> "Columns":
+    def part(self, start: int, end: int | None = None) -> "DecodedColumns":
         """Return the records from index ``start`` to before ``end``, or to the last one."""
-        found = Columns()
+        found = DecodedColumns()
         for name in self.__slots__:
             setattr(found, name, getattr(self, name)[start:end])
         return found
 
-    def extend(self, more: "Columns") -> None:
+    def extend(self, more: "DecodedColumns") -> None:
         """Add the records of ``more`` at the end."""
         for name in self.__slots__:
             getattr(self, name).extend(getattr(more, name))
@@ -84,12 +84,12 @@ class Columns:
         return map(tuple.__new__, repeat(kind), rows)
 
 
-def decode_records(batch: BatchHeader, data: bytes, position: int) -> Columns:
+def decode_records(batch: BatchHeader, data: bytes, position: int) -> DecodedColumns:
     """Return all records of ``batch``, whose bytes begin at ``position`` of ``data``.
 
     Raises CorruptBatch or IndexError if the bytes are not valid records.
     """
-    columns = Columns()
+    columns = DecodedColumns()
     left = batch.record_count
     previous = -1
     patience = RUN_MIN
@@ -182,7 +182,7 @@ def _layout_at(data: bytes, position: int, offset_bytes: int) -> _Layout | None:
 
 
 def _run(
-    batch: BatchHeader, data: bytes, position: int, left: int, previous: int, columns: Columns
+    batch: BatchHeader, data: bytes, position: int, left: int, previous: int, columns: DecodedColumns
 ) -> tuple[int, int, int]:
     """Decode all records that share a layout with the one at ``position``.
 
@@ -229,7 +229,7 @@ def _alike(data: bytes, layout: _Layout, count: int, first: int) -> int:
     return count if data[layout.time_at : position + count * stride : stride].isascii() else 0
 
 
-def _add_times(base: int, deltas: bytes, columns: Columns) -> None:
+def _add_times(base: int, deltas: bytes, columns: DecodedColumns) -> None:
     count = len(deltas)
     if deltas.count(deltas[:1]) == count:
         columns.timestamps += repeat(base + _signed(deltas[0]), count)
@@ -237,7 +237,7 @@ def _add_times(base: int, deltas: bytes, columns: Columns) -> None:
         columns.timestamps += [base + _signed(delta) for delta in deltas]
 
 
-def _add_content(content: list[bytes], count: int, key_size: int, value_size: int, columns: Columns) -> None:
+def _add_content(content: list[bytes], count: int, key_size: int, value_size: int, columns: DecodedColumns) -> None:
     columns.headers += repeat((), count)
     if key_size > 0 and value_size > 0:
         columns.keys += content[::2]
@@ -255,7 +255,7 @@ def _signed(zigzag: int) -> int:
 
 
 def _one_by_one(
-    batch: BatchHeader, data: bytes, position: int, count: int, previous: int, columns: Columns
+    batch: BatchHeader, data: bytes, position: int, count: int, previous: int, columns: DecodedColumns
 ) -> tuple[int, int]:
     """Decode ``count`` records in one loop, with one- and two-byte varints inlined because calls cost most.
 

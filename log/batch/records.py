@@ -10,7 +10,6 @@ from typing import Any
 from ..environment.storage import Buffer
 from ..errors import CorruptBatch
 from ..model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
-from .batch_builder import BatchBuilder
 from .batch_format import (
     CODEC_MASK,
     CONTROL_BIT,
@@ -24,12 +23,11 @@ from .batch_format import (
     PREFIX_SIZE,
     SEQUENCE_COUNT,
     TRANSACTIONAL_BIT,
-    Header,
     Record,
 )
 from .checksum import crc32c
 from .compression import Compression, decompress, decompressed_size_bound
-from .record_decoder import Columns, decode_records
+from .record_decoder import DecodedColumns, decode_records
 
 _OFFSET = struct.Struct(">q")
 _INT32 = struct.Struct(">i")
@@ -228,7 +226,7 @@ class RecordBatch:
             return 0
         return min(bound, MAX_DECOMPRESSED_BYTES)
 
-    def columns(self, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> Columns:
+    def columns(self, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> DecodedColumns:
         """Return the records as one list per field. Raises CorruptBatch if one is invalid."""
         if self.magic != MAGIC:
             raise CorruptBatch(f"the batch at offset {self.base_offset} has magic {self.magic}; only 2 is supported")
@@ -273,25 +271,3 @@ def whole_batches_in(buffer: Buffer) -> Iterator[RecordBatch]:
             return
         yield RecordBatch.parse(buffer, position)
         position += header.size_bytes
-
-
-__all__ = [
-    "BatchBuilder",
-    "CODEC_MASK",
-    "CONTROL_BIT",
-    "CRC_START",
-    "HEADER",
-    "HEADER_SIZE",
-    "Header",
-    "LOG_APPEND_TIME_BIT",
-    "MAGIC",
-    "MAX_DECOMPRESSED_BYTES",
-    "PREFIX_SIZE",
-    "Record",
-    "RecordBatch",
-    "SEQUENCE_COUNT",
-    "TRANSACTIONAL_BIT",
-    "batches_in",
-    "stamp",
-    "whole_batches_in",
-]

@@ -13,8 +13,8 @@ from .checksum import crc32c
 from .rebuilding import rebuilt
 from .records import ATTRIBUTES_POSITION, CRC_POSITION, RecordBatch, batches_in
 
-_ATTRIBUTES = struct.Struct(">h")
-_CRC = struct.Struct(">I")
+_ATTRIBUTES_FIELD = struct.Struct(">h")
+_CRC_FIELD = struct.Struct(">I")
 _EPOCH = struct.Struct(">i")
 _EPOCH_POSITION = 12
 _PRODUCER = struct.Struct(">qhi")
@@ -27,15 +27,17 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
     if batch.producer_id is None and not batch.is_control:
         return data
     plain = bytearray(data)
-    _ATTRIBUTES.pack_into(plain, ATTRIBUTES_POSITION, batch_attributes(plain) & ~(TRANSACTIONAL_BIT | CONTROL_BIT))
+    _ATTRIBUTES_FIELD.pack_into(
+        plain, ATTRIBUTES_POSITION, batch_attributes(plain) & ~(TRANSACTIONAL_BIT | CONTROL_BIT)
+    )
     _PRODUCER.pack_into(plain, _PRODUCER_POSITION, -1, -1, -1)
-    _CRC.pack_into(plain, CRC_POSITION, crc32c(memoryview(plain)[CRC_START:]))
+    _CRC_FIELD.pack_into(plain, CRC_POSITION, crc32c(memoryview(plain)[CRC_START:]))
     return plain
 
 
 def batch_attributes(data: Buffer) -> int:
     """Return the attributes of the batch at the start of ``data``."""
-    return int(_ATTRIBUTES.unpack_from(data, ATTRIBUTES_POSITION)[0])
+    return int(_ATTRIBUTES_FIELD.unpack_from(data, ATTRIBUTES_POSITION)[0])
 
 
 def in_epoch(data: Buffer, epoch: LeaderEpoch) -> bytearray:

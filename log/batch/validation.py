@@ -5,12 +5,9 @@ record_validation.py checks the records inside a produced batch.
 
 from ..config import LogConfig
 from ..environment.storage import Buffer
-from ..errors import CorruptBatch, InvalidBatch, RecordTooLarge, UnexpectedOffset
+from ..errors import BatchTooLarge, CorruptBatch, InvalidBatch, UnexpectedOffset
 from ..model import LeaderEpoch, Offset
-from .compression import Compression
-from .markers import read_marker
-from .record_validation import NO_TIMESTAMP, TimestampRange
-from .records import (
+from .batch_format import (
     CODEC_MASK,
     CONTROL_BIT,
     HEADER_SIZE,
@@ -18,16 +15,18 @@ from .records import (
     MAGIC,
     MAX_DECOMPRESSED_BYTES,
     TRANSACTIONAL_BIT,
-    RecordBatch,
-    batches_in,
 )
+from .compression import Compression
+from .markers import read_marker
+from .record_validation import NO_TIMESTAMP, TimestampRange
+from .records import RecordBatch, batches_in
 
 RECORD_BYTES_MIN = 7
 """Smallest record: length, attributes, two deltas, key length, value length and header count, a byte each."""
 
 
 def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: bool = False) -> RecordBatch:
-    """Return the batch in ``data`` if a leader may append it. Raises CorruptBatch, RecordTooLarge or InvalidBatch.
+    """Return the batch in ``data`` if a leader may append it. Raises CorruptBatch, BatchTooLarge or InvalidBatch.
 
     ``by_coordinator`` allows a producer's batch without a sequence: a group's coordinator writes it for the producer.
     """
@@ -59,7 +58,7 @@ def validated_header(data: Buffer, max_message_bytes: int, *, by_coordinator: bo
     if batch.size_bytes != len(data):
         raise InvalidBatch("INVALID_RECORD", "send exactly one batch per partition in a produce request")
     if batch.size_bytes > max_message_bytes:
-        raise RecordTooLarge(batch.size_bytes, max_message_bytes)
+        raise BatchTooLarge(batch.size_bytes, max_message_bytes)
     batch.verify_crc()
     if batch.attributes:
         _check_attributes(batch)

@@ -1,6 +1,6 @@
 """Compaction of one log while the log is in use: collect the newest offset of each key, then rewrite old segments.
 
-This code runs in an executor, in pieces: ``note_dirty`` and ``Rewriting.run`` are generators that yield about every
+This code runs in an executor, in pieces: ``note_dirty`` and ``SegmentRewriter.run`` are generators that yield about every
 megabyte, so that they never block an executor thread or the interpreter for long. They open files of their own and
 change nothing that the event loop owns. The event loop decides whether the new segment replaces the old ones.
 """
@@ -10,7 +10,8 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..batch.records import HEADER_SIZE, RecordBatch
+from ..batch.batch_format import HEADER_SIZE
+from ..batch.records import RecordBatch
 from ..environment.storage import Buffer, File, Storage
 from ..errors import CorruptBatch
 from ..model import Offset
@@ -24,7 +25,7 @@ PIECE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class CleanableSegment:
     """A segment to be cleaned, as it was when the cleaning was planned."""
 
     path: Path
@@ -33,13 +34,13 @@ class Source:
     size_bytes: int
 
     @classmethod
-    def of(cls, segment: Segment) -> "Source":
+    def of(cls, segment: Segment) -> "CleanableSegment":
         """Return the source for ``segment`` as it is now."""
         return cls(segment.path, segment.base_offset, segment.next_offset, segment.size_bytes)
 
 
 def note_dirty(
-    storage: Storage, sources: Sequence[Source], keys: KeyMap, transactions: CleanedTransactions
+    storage: Storage, sources: Sequence[CleanableSegment], keys: KeyMap, transactions: CleanedTransactions
 ) -> Iterator[None]:
     """Add the keys of records from ``keys.end`` on, until ``sources`` end or the map is full.
 
@@ -57,14 +58,14 @@ def note_dirty(
 
 
 @dataclass(slots=True)
-class Rewriting:
+class SegmentRewriter:
     """Rewrites neighbouring segments as one.
 
     ``segment`` is the new segment, synced, once ``run`` has ended. It is None if no record would be removed.
     """
 
     storage: Storage
-    sources: Sequence[Source]
+    sources: Sequence[CleanableSegment]
     rules: CompactionRules
     index_interval_bytes: int
     stats: CleaningStats = field(default_factory=CleaningStats)
@@ -104,7 +105,7 @@ class Rewriting:
             state=CLEANED,
         )
 
-    def _rewrite(self, source: Source, target: Segment) -> Iterator[bool]:
+    def _rewrite(self, source: CleanableSegment, target: Segment) -> Iterator[bool]:
         """Copy what stays of ``source``. After each piece, yield whether anything was removed or changed so far."""
         is_last = source is self.sources[-1]
         parts: list[Buffer] = []
@@ -134,7 +135,7 @@ def _write(target: Segment, parts: list[Buffer], batches: list[RecordBatch]) -> 
         batches.clear()
 
 
-def batches_of(file: File, source: Source) -> Iterator[RecordBatch | None]:
+def batches_of(file: File, source: CleanableSegment) -> Iterator[RecordBatch | None]:
     """Yield the batches of a segment, each with its CRC checked, and None after each piece. Raises CorruptBatch."""
     position = 0
     while position < source.size_bytes:

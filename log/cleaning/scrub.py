@@ -16,13 +16,15 @@ from ..errors import CorruptBatch, UnexpectedOffset
 from ..model import Offset
 from ..partition.leader_epochs import LeaderEpochCache
 from ..segment.segment import follows
-from .cleaner import Source, batches_of
+from .cleaner import CleanableSegment, batches_of
 
 _EVERYWHERE = Offset((1 << 63) - 1)
 _NOWHERE = Offset(0)
 
 
-def scrub(storage: Storage, sources: Sequence[Source], epochs: LeaderEpochCache, *, gaps: bool) -> Iterator[None]:
+def scrub(
+    storage: Storage, sources: Sequence[CleanableSegment], epochs: LeaderEpochCache, *, gaps: bool
+) -> Iterator[None]:
     """Read ``sources`` to their ends and yield after each megabyte.
 
     Raises CorruptBatch if a batch is not what was written, and OSError. ``epochs`` are the leader epochs of the log.

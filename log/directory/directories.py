@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ..config import LogConfig
-from ..environment.chance import Chance
+from ..environment.chance import RandomSource
 from ..environment.clock import Clock
 from ..environment.run_blocking import RunBlocking
 from ..environment.storage import File, Storage
@@ -27,7 +27,7 @@ from ..partition.data_directory import NO_SPACE
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
 from .ballast import release_ballast
-from .directory_identity import META_FILE, Known, Owner, claim, read_known, write_known
+from .directory_identity import META_FILE, DirectoryOwner, KnownDirectories, claim, read_known, write_known
 from .interrupted_moves import InterruptedMoves
 from .manager import RESERVE_BYTES, LogManager, Quarantined, Removals, Stray
 
@@ -91,9 +91,9 @@ class LogDirectories:
         storage: Storage,
         data: Path,
         paths: Sequence[Path],
-        owner: Owner,
+        owner: DirectoryOwner,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         reserve_bytes: int = RESERVE_BYTES,
         producer_expiration_ms: int = EXPIRATION_MS,
     ) -> "LogDirectories":
@@ -143,8 +143,8 @@ class LogDirectories:
             moves.losses_reported()
             now = kept | present
             recent = {each: replacements[each] for each in now if with_replacements and is_recent(each)}
-            if stored != Known(now, recent):
-                write_known(storage, data, Known(now, recent))
+            if stored != KnownDirectories(now, recent):
+                write_known(storage, data, KnownDirectories(now, recent))
 
         def make_room() -> None:
             with suppress(OSError):  # the write that needs the space reports the error

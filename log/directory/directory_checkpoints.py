@@ -19,7 +19,7 @@ from ..partition.checkpoint import (
 )
 from ..partition.partition_log import PartitionLog
 
-Offsets = dict[TopicPartition, Offset]
+CheckpointOffsets = dict[TopicPartition, Offset]
 
 
 class LogOffsets(NamedTuple):
@@ -55,7 +55,7 @@ class DirectoryCheckpoints:
         self.first_dirty = self._cleaned_file.read()
         self.high_watermarks = self._high_watermark_file.read()
         self.recovery_points = self._recovery_point_file.read()
-        self.unreported: Offsets = {}  # recovery points that lost logs had, until the loss is reported
+        self.unreported: CheckpointOffsets = {}  # recovery points that lost logs had, until the loss is reported
         self._stale: set[OffsetCheckpoint] = set()  # files that may have entries which ``forget`` has dropped
 
     def recovery_point(self, topic_partition: TopicPartition) -> Offset:
@@ -109,7 +109,7 @@ class DirectoryCheckpoints:
             self._rewrite(self._log_start_file, lambda: dict(self.log_starts))
             self._rewrite(self._cleaned_file, lambda: dict(self.first_dirty))
 
-    def _rewrite(self, file: OffsetCheckpoint, capture: Callable[[], Offsets]) -> None:
+    def _rewrite(self, file: OffsetCheckpoint, capture: Callable[[], CheckpointOffsets]) -> None:
         if file in self._stale:
             self._stale.remove(file)  # before the write, because another thread may drop entries meanwhile
             try:
@@ -130,7 +130,9 @@ class DirectoryCheckpoints:
         """Write the start offset of a log that is about to move here, unless the file has it."""
         self._write_one(self._log_start_file, self.log_starts, topic_partition, log_start)
 
-    def _write_one(self, file: OffsetCheckpoint, known: Offsets, name: TopicPartition, offset: Offset) -> None:
+    def _write_one(
+        self, file: OffsetCheckpoint, known: CheckpointOffsets, name: TopicPartition, offset: Offset
+    ) -> None:
         if known.get(name, 0) != offset:
             with self._starts_lock:
                 file.write(lambda: {**known, name: offset})
@@ -154,13 +156,15 @@ class DirectoryCheckpoints:
                 log.written_log_start = self.log_starts.get(log.topic_partition, Offset(0))
             self._write_moved(self._cleaned_file, self.first_dirty, _first_dirty)
 
-    def _capture_recovery_points(self) -> Offsets:
+    def _capture_recovery_points(self) -> CheckpointOffsets:
         for log in self._logs():
             self.recovery_points[log.topic_partition] = log.recovery_point
         return {**self.recovery_points, **self.unreported}
 
-    def _write_moved(self, file: OffsetCheckpoint, known: Offsets, offset_of: Callable[[PartitionLog], Offset]) -> None:
-        def capture() -> Offsets:
+    def _write_moved(
+        self, file: OffsetCheckpoint, known: CheckpointOffsets, offset_of: Callable[[PartitionLog], Offset]
+    ) -> None:
+        def capture() -> CheckpointOffsets:
             now = known | {log.topic_partition: offset_of(log) for log in self._logs()}
             return {name: offset for name, offset in now.items() if offset}
 
@@ -176,7 +180,7 @@ class DirectoryCheckpoints:
             self._high_watermark_file.write(lambda: dict(self.high_watermarks))
 
 
-def _drop(offsets: Offsets, names: Sequence[TopicPartition]) -> int:
+def _drop(offsets: CheckpointOffsets, names: Sequence[TopicPartition]) -> int:
     """Remove entries, and return how many of them existed."""
     return sum(offsets.pop(name, None) is not None for name in names)
 

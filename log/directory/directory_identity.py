@@ -25,21 +25,21 @@ class ForeignDirectory(LogError):
     code = "INVALID_REQUEST"
 
 
-class Owner(NamedTuple):
+class DirectoryOwner(NamedTuple):
     """The node that a log directory belongs to."""
 
     cluster_id: str
     node_id: int
 
 
-class Known(msgspec.Struct, omit_defaults=True):
+class KnownDirectories(msgspec.Struct, omit_defaults=True):
     """The directories of a node."""
 
     directories: dict[str, str]  # path by id
     replacements: dict[str, int] = {}  # by id: when a directory was found at the path of another one, in ms
 
 
-def claim(storage: Storage, path: Path, owner: Owner, now_ms: int) -> str:
+def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> str:
     """Return the directory's id; a directory without one gets one. Blocks. Raises ForeignDirectory and OSError."""
     file = path / META_FILE
     if storage.exists(file):
@@ -51,16 +51,18 @@ def claim(storage: Storage, path: Path, owner: Owner, now_ms: int) -> str:
     return directory_id
 
 
-def _new_id(path: Path, owner: Owner, now_ms: int) -> str:
+def _new_id(path: Path, owner: DirectoryOwner, now_ms: int) -> str:
     """Return a new directory id: 22 characters, as Kafka's ids. It depends on the time, so a successor differs."""
     digest = hashlib.blake2b(f"{owner.cluster_id} {owner.node_id} {path} {now_ms}".encode(), digest_size=16).digest()
     return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
 
-def _read(data: bytes, path: Path, owner: Owner) -> str:
+def _read(data: bytes, path: Path, owner: DirectoryOwner) -> str:
     lines = (line.partition("=") for line in data.decode(errors="replace").splitlines() if not line.startswith("#"))
     found = {key.strip(): value.strip() for key, _, value in lines}
-    whose = Owner(found.get("cluster.id", ""), int(found["node.id"]) if found.get("node.id", "").isdecimal() else -1)
+    whose = DirectoryOwner(
+        found.get("cluster.id", ""), int(found["node.id"]) if found.get("node.id", "").isdecimal() else -1
+    )
     if whose != owner or not found.get("directory.id"):
         raise ForeignDirectory(
             f"{path} belongs to node {whose.node_id} of cluster {whose.cluster_id}, but this is node {owner.node_id} "
@@ -69,17 +71,17 @@ def _read(data: bytes, path: Path, owner: Owner) -> str:
     return found["directory.id"]
 
 
-def read_known(storage: Storage, data: Path) -> Known:
+def read_known(storage: Storage, data: Path) -> KnownDirectories:
     """Return the directories that the node had last. Blocks.
 
     An unreadable or missing list counts as empty.
     """
     try:
-        return msgspec.json.decode(storage.read_bytes(data / KNOWN_FILE), type=Known)
+        return msgspec.json.decode(storage.read_bytes(data / KNOWN_FILE), type=KnownDirectories)
     except (FileNotFoundError, msgspec.MsgspecError):
-        return Known({})
+        return KnownDirectories({})
 
 
-def write_known(storage: Storage, data: Path, known: Known) -> None:
+def write_known(storage: Storage, data: Path, known: KnownDirectories) -> None:
     """Store the node's directories durably. Blocks. Raises OSError."""
     write_atomically(storage, data / KNOWN_FILE, msgspec.json.encode(known))

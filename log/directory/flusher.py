@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from ..environment.chance import Chance
+from ..environment.chance import RandomSource
 from ..environment.run_blocking import RunBlocking
 from ..environment.ticks import until_tick_s
 from ..errors import StorageFailed
@@ -24,7 +24,7 @@ class Flusher:
     def __init__(
         self,
         shared: DataDirectory,
-        chance: Chance,
+        chance: RandomSource,
         logs: Callable[[], Iterable[PartitionLog]],
         checkpoint: Callable[[], None],
         unsynced_bytes_max: int,

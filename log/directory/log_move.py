@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from ..environment.chance import Chance
+from ..environment.chance import RandomSource
 from ..environment.clock import Clock
 from ..environment.run_blocking import RunBlocking
 from ..environment.storage import Storage
@@ -55,7 +55,7 @@ class LogMove:
         *,
         storage: Storage,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         run_blocking: RunBlocking,
         is_wanted: Callable[[], bool],
     ) -> None:

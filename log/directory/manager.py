@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ..environment.chance import Chance
+from ..environment.chance import RandomSource
 from ..environment.clock import Clock
 from ..environment.failpoints import failpoint
 from ..environment.run_blocking import RunBlocking
@@ -82,7 +82,7 @@ class LogManager:
         storage: Storage,
         data_directory: Path,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         reserve_bytes: int = RESERVE_BYTES,
         unsynced_bytes_max: int = UNSYNCED_BYTES_MAX,
         producer_expiration_ms: int = EXPIRATION_MS,

@@ -1,4 +1,4 @@
-"""Interface to randomness. Product code uses a Chance, never the random, secrets or uuid modules."""
+"""Interface to randomness. Product code uses a RandomSource, never the random, secrets or uuid modules."""
 
 import base64
 import random
@@ -6,7 +6,7 @@ import secrets
 from typing import Protocol
 
 
-class Chance(Protocol):
+class RandomSource(Protocol):
     """A source of randomness. The simulator has a seeded one."""
 
     def random(self) -> float:
@@ -22,23 +22,23 @@ class Chance(Protocol):
         ...
 
 
-class SystemChance:
+class SystemRandomSource:
     """Randomness of this machine. Identities come from the operating system's generator."""
 
     def random(self) -> float:
-        """See Chance.random."""
+        """See RandomSource.random."""
         return random.random()
 
     def randbelow(self, bound: int) -> int:
-        """See Chance.randbelow."""
+        """See RandomSource.randbelow."""
         return random.randrange(bound)
 
     def token_bytes(self, size: int) -> bytes:
-        """See Chance.token_bytes."""
+        """See RandomSource.token_bytes."""
         return secrets.token_bytes(size)
 
 
-def new_id(chance: Chance) -> str:
+def new_id(chance: RandomSource) -> str:
     """Return a new identity for a topic, a directory or a node's run: 16 bytes as 22 characters of URL-safe base64.
 
     It never starts with ``-``, which a shell would read as a flag (as in Kafka's Uuid.randomUuid).

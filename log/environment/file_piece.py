@@ -5,7 +5,7 @@ import os
 from typing import Protocol, TypeAlias
 
 
-class Lender(Protocol):
+class DescriptorOwner(Protocol):
     """An open file that lends its descriptor."""
 
     descriptor: int
@@ -23,7 +23,7 @@ class Lender(Protocol):
         ...
 
 
-class FilePiece:
+class FileRegion:
     """``size`` bytes of a file from ``position``.
 
     They stay available if the file is closed or removed. If they may have been cut off since, other bytes may be in
@@ -32,7 +32,7 @@ class FilePiece:
 
     __slots__ = ("_cuts", "_file", "_left", "_position")
 
-    def __init__(self, file: Lender, position: int, size: int) -> None:
+    def __init__(self, file: DescriptorOwner, position: int, size: int) -> None:
         self._file = file
         self._position = position
         self._left = size
@@ -91,12 +91,12 @@ class FilePiece:
             raise OSError(errno.ESTALE, "the file was cut before these bytes were sent")
 
 
-Content: TypeAlias = bytes | FilePiece
+Content: TypeAlias = bytes | FileRegion
 
 
 def content_bytes(content: Content) -> bytes:
     """Return the bytes themselves. Raises OSError."""
-    return content.read() if isinstance(content, FilePiece) else content
+    return content.read() if isinstance(content, FileRegion) else content
 
 
 def _too_short() -> OSError:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
-from .file_piece import Content, FilePiece
+from .file_piece import Content, FileRegion
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -207,7 +207,7 @@ class SystemFile:
         """See File.piece. After a piece has failed, the bytes are read at once, so that an error reaches the caller."""
         self._lend()
         self._lent_to = max(self._lent_to, position + size)
-        piece = FilePiece(self, position, size)
+        piece = FileRegion(self, position, size)
         return piece.read() if self.has_failed else piece
 
     def size(self) -> int:

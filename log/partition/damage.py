@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 
-from ..batch.records import HEADER_SIZE, MAGIC, RecordBatch
+from ..batch.batch_format import HEADER_SIZE, MAGIC
+from ..batch.records import RecordBatch
 from ..errors import CorruptBatch
 from ..model import Offset
 from ..segment.segment import Segment

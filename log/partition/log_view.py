@@ -17,7 +17,7 @@ from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .leader_epochs import LeaderEpochCache
 from .producer_state import OpenTransaction, ProducerStateManager
-from .recovery import Recovered
+from .recovery import RecoveredLog
 from .swap import is_compacted
 from .sync_point import SyncPoint
 
@@ -42,7 +42,7 @@ class LogView:
         directory: Path,
         topic_partition: TopicPartition,
         topic_id: TopicId,
-        recovered: Recovered,
+        recovered: RecoveredLog,
         segments: SegmentList,
         recovery_point: Offset,
     ) -> None:

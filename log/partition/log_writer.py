@@ -4,8 +4,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from ..batch.batch_format import HEADER_SIZE
 from ..batch.markers import Marker, build_marker
-from ..batch.records import HEADER_SIZE, RecordBatch
+from ..batch.records import RecordBatch
 from ..batch.validation import validated, validated_from_leader
 from ..config import LogConfig
 from ..environment.clock import Clock
@@ -18,7 +19,7 @@ from .data_directory import DataDirectory
 from .durability import Durability
 from .log_view import LogView
 from .pending_swap import PendingSwap
-from .recovery import Recovered
+from .recovery import RecoveredLog
 from .swap import is_compacted, mark_compacted
 
 
@@ -44,7 +45,7 @@ class LogWriter(LogView):
         config: LogConfig,
         clock: Clock,
         data_directory: DataDirectory,
-        recovered: Recovered,
+        recovered: RecoveredLog,
         recovery_point: Offset,
     ) -> None:
         """Create the log from what recovery found. Use ``open`` instead."""

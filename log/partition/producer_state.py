@@ -13,8 +13,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ..batch.batch_format import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT
 from ..batch.markers import Marker, read_marker
-from ..batch.records import CONTROL_BIT, SEQUENCE_COUNT, TRANSACTIONAL_BIT, RecordBatch
+from ..batch.records import RecordBatch
 from ..errors import (
     CoordinatorFenced,
     InvalidProducerEpoch,
@@ -25,7 +26,7 @@ from ..errors import (
 from ..model import Offset, ProducerEpoch, ProducerId, new_tuple
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.txn_index import AbortedTransaction
-from .transactions import Transactions
+from .transactions import OpenTransactions
 
 BATCHES_KEPT = 5
 EXPIRATION_MS = 24 * 3600 * 1000
@@ -34,7 +35,7 @@ PRODUCERS_MAX = 10_000
 """Limit per partition. Beyond it, the producer that has been silent longest is forgotten, whatever its age."""
 
 
-class Duplicate(NamedTuple):
+class DuplicateBatch(NamedTuple):
     """The place where a batch that was sent again is already stored."""
 
     base_offset: Offset
@@ -83,7 +84,7 @@ class ProducerStateManager:
         self.expiration_ms = expiration_ms
         self._producers_max = producers_max
         self._producers: dict[ProducerId, _Producer] = {}  # ordered, longest silent first
-        self.transactions = Transactions()
+        self.transactions = OpenTransactions()
         self._end = Offset(0)  # after the last batch or marker that is part of this state
 
     def __len__(self) -> int:
@@ -91,7 +92,7 @@ class ProducerStateManager:
 
     def check(
         self, batch: RecordBatch, *, may_be_forgotten: bool = False, in_transaction: bool = False
-    ) -> Duplicate | None:
+    ) -> DuplicateBatch | None:
         """Return where ``batch`` is already stored, or None if it may be appended.
 
         Raises InvalidProducerEpoch, OutOfOrderSequence, UnknownProducerId or InvalidTransactionState if it may not.
@@ -118,7 +119,7 @@ class ProducerStateManager:
                 f"producer {batch.producer_id} has no open transaction with this partition; begin a new one"
             )
 
-    def _check_sequence(self, batch: RecordBatch, may_be_forgotten: bool) -> Duplicate | None:
+    def _check_sequence(self, batch: RecordBatch, may_be_forgotten: bool) -> DuplicateBatch | None:
         assert batch.producer_id is not None
         assert batch.producer_epoch is not None
         producer = self._producers.get(batch.producer_id)
@@ -338,11 +339,11 @@ def _check_new_epoch(batch: RecordBatch) -> None:
         )
 
 
-def _find_or_check_next(batch: RecordBatch, producer: _Producer) -> Duplicate | None:
+def _find_or_check_next(batch: RecordBatch, producer: _Producer) -> DuplicateBatch | None:
     last_sequence = batch.last_sequence
     for stored in producer.batches:
         if stored.base_sequence == batch.base_sequence and stored.last_sequence == last_sequence:
-            return Duplicate(stored.base_offset, stored.last_offset, stored.timestamp)
+            return DuplicateBatch(stored.base_offset, stored.last_offset, stored.timestamp)
     expected = (producer.batches[-1].last_sequence + 1) % SEQUENCE_COUNT
     if batch.base_sequence != expected:
         raise OutOfOrderSequence(

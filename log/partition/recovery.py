@@ -36,7 +36,7 @@ OFFSET_MAX = Offset((1 << 63) - 1)
 
 
 @dataclass(slots=True)
-class Recovered:
+class RecoveredLog:
     """The state of a log after recovery. ``segments`` is never empty."""
 
     segments: list[Segment]
@@ -61,7 +61,7 @@ def recover(
     now_ms: int,
     cleaned_to: Offset = Offset(0),  # noqa: B008
     power_was_lost: bool = False,
-) -> Recovered:
+) -> RecoveredLog:
     """Recover the log in ``directory`` as described above. Raises CorruptLog, and then no record has changed.
 
     ``cleaned_to`` is the offset below which compaction may have left gaps. ``power_was_lost`` means that the machine
@@ -72,13 +72,13 @@ def recover(
     snapshots = ProducerSnapshots(storage, directory)
     saved = read_epochs(storage, directory)
 
-    def run(epochs: Sequence[EpochStart] | None) -> Recovered:
+    def run(epochs: Sequence[EpochStart] | None) -> RecoveredLog:
         recovery = _Recovery(segments, snapshots, recovery_point, clean, now_ms, cleaned_to, power_was_lost, epochs)
         cut_bytes = recovery.run()
         file = EpochFile(storage, directory, recovery.epochs, saved=(saved or ()) == recovery.epochs.entries)
         file.try_to_save()
         settled = clean and file.is_saved and recovery.is_settled
-        return Recovered(segments, file, recovery.producers, snapshots, cut_bytes, settled)
+        return RecoveredLog(segments, file, recovery.producers, snapshots, cut_bytes, settled)
 
     try:
         try:

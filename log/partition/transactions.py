@@ -16,7 +16,7 @@ class _Ended(NamedTuple):
     marker_offset: Offset
 
 
-class Transactions:
+class OpenTransactions:
     """First offsets of the open transactions by producer, oldest first.
 
     After a restart, ended transactions are not remembered. A leader that has just started may so show committed records

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from ..environment.storage import File, Storage
 
-Entry = tuple[int, ...]
+IndexEntry = tuple[int, ...]
 
 UNWRITTEN_MAX = 512
 """Number of new entries in memory at which they are written."""
@@ -33,7 +33,7 @@ class EntryFile:
         self._storage = storage
         self._entry = entry
         self._written: int | None = None  # None: the file has not been read yet
-        self._unwritten: list[Entry] = []
+        self._unwritten: list[IndexEntry] = []
         self.wants_flush = False  # enough entries were added to write them
 
     def __len__(self) -> int:
@@ -69,15 +69,15 @@ class EntryFile:
         self._written = 0
         self._unwritten.clear()
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[IndexEntry]:
         """Return all entries."""
-        in_file: list[Entry] = []
+        in_file: list[IndexEntry] = []
         if self.written:
             with suppress(OSError), closing(self._storage.open(self.path)) as file:
                 in_file = self._read(file, 0, self.written)
         return in_file + self._unwritten
 
-    def last(self) -> Entry | None:
+    def last(self) -> IndexEntry | None:
         """Return the last entry, or None."""
         if self._unwritten:
             return self._unwritten[-1]
@@ -91,7 +91,7 @@ class EntryFile:
         self._unwritten.append(entry)
         self.wants_flush = len(self._unwritten) >= UNWRITTEN_MAX
 
-    def search(self, value: int, column: int = 0) -> tuple[int, Entry | None]:
+    def search(self, value: int, column: int = 0) -> tuple[int, IndexEntry | None]:
         """Return how many entries have less than ``value`` in ``column``, and the last of them.
 
         The column must be sorted.
@@ -123,7 +123,7 @@ class EntryFile:
         self._unwritten.clear()
         self.wants_flush = False
 
-    def _search_file(self, file: File, value: int, column: int) -> tuple[int, Entry | None]:
+    def _search_file(self, file: File, value: int, column: int) -> tuple[int, IndexEntry | None]:
         low, high = 0, self.written  # entries below ``low`` are smaller, those from ``high`` on are not
         while high - low > BLOCK_ENTRIES:
             middle = (low + high) // 2
@@ -136,7 +136,7 @@ class EntryFile:
         slot = bisect_left(block, value, key=_COLUMNS[column])
         return low + slot, block[slot - 1] if slot else None
 
-    def _read(self, file: File, start: int, count: int) -> list[Entry]:
+    def _read(self, file: File, start: int, count: int) -> list[IndexEntry]:
         size = self._entry.size
         data = file.read(start * size, count * size)
         return list(self._entry.iter_unpack(data[: len(data) // size * size]))

@@ -17,7 +17,7 @@ from ..environment.storage import Storage
 from ..model import Offset, new_tuple
 from .entry_file import EntryFile
 
-ENTRY = struct.Struct(">ii")
+OFFSET_ENTRY = struct.Struct(">ii")
 INT32_MAX = (1 << 31) - 1
 
 
@@ -33,7 +33,7 @@ class OffsetIndex:
 
     def __init__(self, storage: Storage, path: Path, base_offset: Offset) -> None:
         self.path = path
-        self.file = EntryFile(storage, path, ENTRY)
+        self.file = EntryFile(storage, path, OFFSET_ENTRY)
         self._base_offset = base_offset
 
     @property
@@ -72,7 +72,7 @@ class OffsetIndex:
 
     def bytes_if_grown(self) -> int:
         """Return the size of the file with one more entry."""
-        return (len(self.file) + 1) * ENTRY.size
+        return (len(self.file) + 1) * OFFSET_ENTRY.size
 
     def start_anew(self) -> None:
         """Remove all entries, before the index is rebuilt."""

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from ..batch.records import HEADER_SIZE, PREFIX_SIZE, RecordBatch
+from ..batch.batch_format import HEADER_SIZE, PREFIX_SIZE
+from ..batch.records import RecordBatch
 from ..environment.file_piece import Content
 from ..environment.storage import File, Storage
 from ..errors import CorruptBatch, CorruptLog

@@ -17,7 +17,7 @@ from ..environment.storage import Storage
 from ..model import Offset
 from .entry_file import EntryFile
 
-ENTRY = struct.Struct(">qi")
+TIME_ENTRY = struct.Struct(">qi")
 
 
 class TimedOffset(NamedTuple):
@@ -32,7 +32,7 @@ class TimeIndex:
 
     def __init__(self, storage: Storage, path: Path, base_offset: Offset) -> None:
         self.path = path
-        self.file = EntryFile(storage, path, ENTRY)
+        self.file = EntryFile(storage, path, TIME_ENTRY)
         self._base_offset = base_offset
         self._last: TimedOffset | None = None
         self._last_is_known = False
@@ -71,7 +71,7 @@ class TimeIndex:
 
     def bytes_if_grown(self) -> int:
         """Return the size of the file with one more entry, and the entry that is added when the segment is rolled."""
-        return (len(self.file) + 2) * ENTRY.size
+        return (len(self.file) + 2) * TIME_ENTRY.size
 
     def start_anew(self) -> None:
         """Remove all entries, before the index is rebuilt."""

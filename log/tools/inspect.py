@@ -9,9 +9,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from ..batch.batch_format import CONTROL_BIT, TRANSACTIONAL_BIT
+from ..batch.batch_format import CODEC_MASK, CONTROL_BIT, HEADER_SIZE, LOG_APPEND_TIME_BIT, TRANSACTIONAL_BIT
 from ..batch.compression import Compression
-from ..batch.records import CODEC_MASK, HEADER_SIZE, LOG_APPEND_TIME_BIT, RecordBatch
+from ..batch.records import RecordBatch
 from ..environment.storage import File, Storage
 from ..errors import CorruptBatch
 from ..model import Offset
@@ -20,7 +20,7 @@ from ..partition.leader_epochs import decode_epochs
 from ..segment import index, time_index, txn_index
 from ..segment.producer_snapshot import decode_snapshot
 
-Row = dict[str, Any]
+DumpRow = dict[str, Any]
 
 BATCH_BYTES_MAX = 1 << 30
 """A larger batch length is treated as damage, and nothing is read for it."""
@@ -32,7 +32,7 @@ class NotALog(ValueError):
     """The file is not one of the kinds that a log consists of."""
 
 
-def dump(storage: Storage, path: Path, *, records: bool = False) -> Iterator[Row]:
+def dump(storage: Storage, path: Path, *, records: bool = False) -> Iterator[DumpRow]:
     """Yield the content of a file in its order. ``records`` adds a row for each record of a ``.log`` after its batch.
 
     The first damaged place is a row with ``problem``, and the last row. Raises OSError, and NotALog for a file of an
@@ -62,7 +62,7 @@ def batches(file: File) -> Iterator[tuple[int, RecordBatch]]:
         position += head.size_bytes
 
 
-def _batches(storage: Storage, path: Path, records: bool) -> Iterator[Row]:
+def _batches(storage: Storage, path: Path, records: bool) -> Iterator[DumpRow]:
     position = 0
     with closing(storage.open(path)) as file:
         try:
@@ -74,8 +74,8 @@ def _batches(storage: Storage, path: Path, records: bool) -> Iterator[Row]:
             yield {"position": position, "problem": str(error)}
 
 
-def _batch_row(position: int, batch: RecordBatch) -> Row:
-    row: Row = {
+def _batch_row(position: int, batch: RecordBatch) -> DumpRow:
+    row: DumpRow = {
         "baseOffset": batch.base_offset,
         "lastOffset": batch.last_offset,
         "count": batch.record_count,
@@ -109,7 +109,7 @@ def _codec(batch: RecordBatch) -> str:
         return str(batch.attributes & CODEC_MASK)
 
 
-def _record_rows(batch: RecordBatch) -> Iterator[Row]:
+def _record_rows(batch: RecordBatch) -> Iterator[DumpRow]:
     try:
         for record in batch.records():
             yield {
@@ -145,19 +145,19 @@ def entries_in(data: bytes, layout: struct.Struct) -> Iterator[tuple[int, ...]]:
     return layout.iter_unpack(data[:whole])
 
 
-def _index_rows(storage: Storage, path: Path) -> Iterator[Row]:
+def _index_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
     base = _base_of(path)
-    for offset, position in entries_in(storage.read_bytes(path), index.ENTRY):
+    for offset, position in entries_in(storage.read_bytes(path), index.OFFSET_ENTRY):
         yield {"offset": base + offset, "position": position}
 
 
-def _time_rows(storage: Storage, path: Path) -> Iterator[Row]:
+def _time_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
     base = _base_of(path)
-    for timestamp, offset in entries_in(storage.read_bytes(path), time_index.ENTRY):
+    for timestamp, offset in entries_in(storage.read_bytes(path), time_index.TIME_ENTRY):
         yield {"timestamp": timestamp, "offset": base + offset}
 
 
-def _txn_rows(storage: Storage, path: Path) -> Iterator[Row]:
+def _txn_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
     try:
         for aborted in txn_index.decode_aborted(storage.read_bytes(path), Offset(_base_of(path))):
             yield dict(aborted._asdict())
@@ -165,7 +165,7 @@ def _txn_rows(storage: Storage, path: Path) -> Iterator[Row]:
         yield {"problem": str(error)}
 
 
-def _snapshot_rows(storage: Storage, path: Path) -> Iterator[Row]:
+def _snapshot_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
     try:
         for entry in decode_snapshot(storage.read_bytes(path)):
             yield dict(entry._asdict())
@@ -173,7 +173,7 @@ def _snapshot_rows(storage: Storage, path: Path) -> Iterator[Row]:
         yield {"problem": str(error)}
 
 
-def _epoch_rows(storage: Storage, path: Path) -> Iterator[Row]:
+def _epoch_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
     try:
         for epoch, start in decode_epochs(storage.read_bytes(path)):
             yield {"epoch": epoch, "startOffset": start}
@@ -181,12 +181,12 @@ def _epoch_rows(storage: Storage, path: Path) -> Iterator[Row]:
         yield {"problem": str(error)}
 
 
-def _lines(storage: Storage, path: Path) -> Iterator[Row]:
+def _lines(storage: Storage, path: Path) -> Iterator[DumpRow]:
     for line in storage.read_bytes(path).decode(errors="backslashreplace").splitlines():
         yield {"line": line}
 
 
-_READERS: dict[str, Callable[[Storage, Path], Iterator[Row]]] = {
+_READERS: dict[str, Callable[[Storage, Path], Iterator[DumpRow]]] = {
     ".index": _index_rows,
     ".timeindex": _time_rows,
     ".txnindex": _txn_rows,

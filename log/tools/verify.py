@@ -26,7 +26,7 @@ PROBLEMS_MAX = 20
 
 
 @dataclass(slots=True)
-class Verdict:
+class VerificationResult:
     """The result of checking one partition.
 
     ``problems`` has one sentence for each of the first PROBLEMS_MAX problems; ``found`` counts all.
@@ -63,9 +63,9 @@ def partitions_below(storage: Storage, path: Path) -> Iterator[Path]:
             continue
 
 
-def verify(storage: Storage, directory: Path) -> Verdict:
+def verify(storage: Storage, directory: Path) -> VerificationResult:
     """Check all files of one partition's directory. Raises OSError if it cannot be read."""
-    verdict = Verdict(directory)
+    verdict = VerificationResult(directory)
     names = storage.listdir(directory)
     epochs = _epochs(storage, directory, names, verdict)
     for name in names:
@@ -83,7 +83,9 @@ def _is_segment(name: str) -> bool:
     return name.endswith(".log") and name.removesuffix(".log").isdecimal()
 
 
-def _epochs(storage: Storage, directory: Path, names: list[str], verdict: Verdict) -> LeaderEpochCache | None:
+def _epochs(
+    storage: Storage, directory: Path, names: list[str], verdict: VerificationResult
+) -> LeaderEpochCache | None:
     if EPOCHS_FILE not in names:
         return None
     try:
@@ -96,16 +98,18 @@ def _epochs(storage: Storage, directory: Path, names: list[str], verdict: Verdic
 class _Segment:
     """Checks one ``.log`` and its indexes in a single pass."""
 
-    def __init__(self, storage: Storage, path: Path, verdict: Verdict, epochs: LeaderEpochCache | None) -> None:
+    def __init__(
+        self, storage: Storage, path: Path, verdict: VerificationResult, epochs: LeaderEpochCache | None
+    ) -> None:
         self._storage = storage
         self._path = path
         self._verdict = verdict
         self._epochs = epochs
         self._base = int(path.stem) if path.stem.isdecimal() else 0
-        self._positions = self._entries(path.with_suffix(".index"), index.ENTRY, column=1)
+        self._positions = self._entries(path.with_suffix(".index"), index.OFFSET_ENTRY, column=1)
         # offsets of index entries whose batch has begun but whose last offset is still ahead
         self._indexed: deque[int] = deque()
-        self._times = self._entries(path.with_suffix(".timeindex"), time_index.ENTRY, column=0)
+        self._times = self._entries(path.with_suffix(".timeindex"), time_index.TIME_ENTRY, column=0)
 
     def check(self) -> None:
         verdict = self._verdict

@@ -11,14 +11,14 @@ from .users import AT_ONCE
 
 ANY = ""
 """The name that stands for each user, client id or address without a quota of its own."""
-Entity = Annotated[tuple[tuple[Name, Name], ...], msgspec.Meta(max_length=3)]
+QuotaEntityField = Annotated[tuple[tuple[Name, Name], ...], msgspec.Meta(max_length=3)]
 """Those for whom a quota counts: pairs of ``user``, ``client-id`` or ``ip`` and a name."""
 
 
 class QuotaChange(Message):
     """A change to the quotas of one entity, by Kafka's names. None removes a quota."""
 
-    entity: Entity
+    entity: QuotaEntityField
     limits: Annotated[dict[Name, float | None], msgspec.Meta(max_length=8)]
 
 

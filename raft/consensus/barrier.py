@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from pysyncobj.transport import Transport
 
-from .codec import Message
+from .codec import RaftMessage
 
 HELD_MAX = 10_000
 """Number of messages that may wait for a sync. Beyond it the oldest are dropped, which is only message loss to Raft."""
@@ -18,7 +18,7 @@ HELD_MAX = 10_000
 class _Held(NamedTuple):
     position: int
     node: Any
-    message: Message
+    message: RaftMessage
 
 
 class BarrierTransport(Transport):  # type: ignore[misc]
@@ -28,15 +28,15 @@ class BarrierTransport(Transport):  # type: ignore[misc]
         super().__init__(None, None, ())
         self._held: deque[_Held] = deque(maxlen=HELD_MAX)
 
-    def deliver(self, node: Any, message: Message) -> bool:
+    def deliver(self, node: Any, message: RaftMessage) -> bool:
         """Send ``message`` now, or return False if there is no connection."""
         raise NotImplementedError
 
-    def send(self, node: Any, message: Message) -> bool:
+    def send(self, node: Any, message: RaftMessage) -> bool:
         """Send a message that does not depend on unsynced data."""
         return self.deliver(node, message)
 
-    def send_after(self, position: int, synced: int, node: Any, message: Message) -> bool:
+    def send_after(self, position: int, synced: int, node: Any, message: RaftMessage) -> bool:
         """Send ``message`` once the log is synced to ``position``. Returns whether it was sent at once.
 
         ``synced`` is the position that is already synced.

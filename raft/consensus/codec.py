@@ -126,7 +126,7 @@ class TermConfirmed(msgspec.Struct, frozen=True, array_like=True, tag="term_conf
     round: Index
 
 
-Message: TypeAlias = (
+RaftMessage: TypeAlias = (
     RequestVote
     | ResponseVote
     | PreVote
@@ -140,15 +140,15 @@ Message: TypeAlias = (
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
-_DECODER: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
+_DECODER: msgspec.msgpack.Decoder[RaftMessage] = msgspec.msgpack.Decoder(RaftMessage)
 
 
-def encode(message: Message) -> bytes:
+def encode(message: RaftMessage) -> bytes:
     """Return the encoded message."""
     return _ENCODER.encode(message)
 
 
-def decode(data: bytes | memoryview) -> Message:
+def decode(data: bytes | memoryview) -> RaftMessage:
     """Return the decoded message. Raises MalformedMessage if the bytes are invalid."""
     if len(data) > MAX_MESSAGE_BYTES:
         raise MalformedMessage(f"a message has {len(data)} bytes; the limit is {MAX_MESSAGE_BYTES}")

@@ -15,9 +15,9 @@ from .codec import (
     AppendEntries,
     ConfirmTerm,
     InstallSnapshot,
-    Message,
     NextIndex,
     PreVote,
+    RaftMessage,
     RequestVote,
     ResponsePreVote,
     ResponseVote,
@@ -26,7 +26,7 @@ from .codec import (
 )
 from .pysyncobj_core import NO_OP_COMMAND, RaftInvariantBroken, Role
 from .read_index import ReadIndexRounds
-from .replication import Entry, Progress, Reject, decide_append, majority_index
+from .replication import Entry, Progress, RejectEntries, decide_append, majority_index
 from .wal import WalFull
 
 log = logging.getLogger(__name__)
@@ -109,7 +109,7 @@ class SafeSyncObj(ReadIndexRounds):
         self._next_heartbeat = now
         self._set_role(Role.LEADER)
 
-    def _hear(self, node: Node, message: Message, now: float) -> None:
+    def _hear(self, node: Node, message: RaftMessage, now: float) -> None:
         match message:
             case AppendEntries():
                 self._on_append_entries(node, message, now)
@@ -140,7 +140,7 @@ class SafeSyncObj(ReadIndexRounds):
             return
         self._follow(node, message.term, now)
         decision = decide_append(self._wal, message.prev_index, message.prev_term, message.entries)
-        if isinstance(decision, Reject):
+        if isinstance(decision, RejectEntries):
             self._told = None
             self._barrier.send(node, NextIndex(self.term, decision.next_index, success=False, reset=True))
             return

@@ -9,14 +9,14 @@ from typing import Any, TypeAlias
 
 from .wal import WriteAheadLog
 
-RunBlocking: TypeAlias = Callable[[Callable[[], Any]], Awaitable[Any]]
+RunSync: TypeAlias = Callable[[Callable[[], Any]], Awaitable[Any]]
 """Runs a blocking function outside of the event loop, one at a time. A simulator may call it directly."""
 
 
 class GroupCommit:
     """Syncs ``wal`` whenever something was written, then calls ``synced``. Run ``run`` as a task."""
 
-    def __init__(self, wal: WriteAheadLog, run_blocking: RunBlocking, synced: Callable[[], None]) -> None:
+    def __init__(self, wal: WriteAheadLog, run_blocking: RunSync, synced: Callable[[], None]) -> None:
         self._wal = wal
         self._run_blocking = run_blocking
         self._synced = synced

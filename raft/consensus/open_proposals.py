@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pysyncobj.config import FAIL_REASON
 
 from .engine import SafeSyncObj
-from .proposals import Outcome, Proposal, QuorumUnavailable, failed, proposal_of
+from .proposals import Proposal, ProposalStatus, QuorumUnavailable, failed, proposal_of
 from .pysyncobj_core import Applied
 from .voter_set import VoterSet
 
@@ -95,9 +95,9 @@ class OpenProposals:
             async with asyncio.timeout(self._timeout_s if timeout_s is None else timeout_s):
                 return proposal_of(await future)
         except TimeoutError:
-            return Proposal(Outcome.UNKNOWN, None, None, "TIMEOUT")
+            return Proposal(ProposalStatus.UNKNOWN, None, None, "TIMEOUT")
         except QuorumUnavailable as stopped:
-            return Proposal(Outcome.UNKNOWN, None, None, f"STOPPED: {stopped}")
+            return Proposal(ProposalStatus.UNKNOWN, None, None, f"STOPPED: {stopped}")
         finally:
             self._open.pop(future, None)
 

@@ -5,9 +5,9 @@ import logging
 import struct
 from collections import deque
 
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.stream import StreamEnded, WebSocketStream
 
-from .codec import AppendEntries, Message, encode
+from .codec import AppendEntries, RaftMessage, encode
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ class Outbound:
 
     def __init__(self) -> None:
         self.met = asyncio.Event()  # set when the peer connects to this node, which shows that it can be dialed
-        self._stream: Stream | None = None
+        self._stream: WebSocketStream | None = None
         self._over: asyncio.Event | None = None  # set when this connection is of no more use
         self._sequence = 0
         self._heartbeat: bytes | None = None
@@ -38,7 +38,7 @@ class Outbound:
         """Whether there is a connection that accepts messages."""
         return self._stream is not None and self._over is not None and not self._over.is_set()
 
-    def open(self, stream: Stream) -> asyncio.Event:
+    def open(self, stream: WebSocketStream) -> asyncio.Event:
         """Send over ``stream`` from now on. The returned event is set when the stream is of no more use."""
         self._stream, self._over = stream, asyncio.Event()
         stream.deliver(lambda _: None, self._over.set)  # the peer sends only pongs and a close frame on this stream
@@ -54,7 +54,7 @@ class Outbound:
         self._queue.clear()
         self._queued_bytes = 0
 
-    def put(self, message: Message) -> None:
+    def put(self, message: RaftMessage) -> None:
         """Send a message now or queue it. If too much is queued, the connection is closed."""
         data = encode(message)
         if isinstance(message, AppendEntries) and not message.entries:
@@ -87,7 +87,7 @@ class Outbound:
         self._queued_bytes -= len(data)
         return data
 
-    async def _drain(self, stream: Stream) -> None:
+    async def _drain(self, stream: WebSocketStream) -> None:
         try:
             await stream.drain()
             self._draining = None

@@ -10,7 +10,7 @@ from .compaction import CompactionSettings
 from .pysyncobj_core import Applied
 
 
-class Outcome(enum.Enum):
+class ProposalStatus(enum.Enum):
     """The known result of a proposal."""
 
     OK = "ok"  # committed, and applied on this node
@@ -24,7 +24,7 @@ class Proposal(NamedTuple):
     OK comes with ``index`` and the ``result`` that ``apply`` returned, others with ``reason``.
     """
 
-    outcome: Outcome
+    outcome: ProposalStatus
     index: int | None  # type: ignore[assignment]  # hides tuple.index, which is not used
     result: bytes | None
     reason: str
@@ -55,15 +55,15 @@ _FAILED = {
 
 def failed(reason: str) -> Proposal:
     """Return the result of a proposal that will never be applied."""
-    return Proposal(Outcome.FAILED, None, None, reason)
+    return Proposal(ProposalStatus.FAILED, None, None, reason)
 
 
 def proposal_of(applied: Applied) -> Proposal:
     """Translate the engine's result into a Proposal."""
     if applied.error == FAIL_REASON.SUCCESS:
-        return Proposal(Outcome.OK, applied.index, applied.result, "")
+        return Proposal(ProposalStatus.OK, applied.index, applied.result, "")
     if applied.raised is not None:
-        return Proposal(Outcome.FAILED, applied.index, None, f"APPLY_RAISED: {applied.raised}")
+        return Proposal(ProposalStatus.FAILED, applied.index, None, f"APPLY_RAISED: {applied.raised}")
     if applied.error in _FAILED:
         return failed(_FAILED[applied.error])
-    return Proposal(Outcome.UNKNOWN, None, None, f"PySyncObj reason {applied.error}")
+    return Proposal(ProposalStatus.UNKNOWN, None, None, f"PySyncObj reason {applied.error}")

@@ -19,12 +19,12 @@ from pysyncobj.config import FAIL_REASON, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.syncobj import _COMMAND_TYPE, _RAFT_STATE, SyncObj
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 
 from . import pysyncobj_pin as pysyncobj_pin  # the pin is checked before anything here can be used
 from .barrier import BarrierTransport
-from .codec import AppendEntries, Message, NextIndex
+from .codec import AppendEntries, NextIndex, RaftMessage
 from .voter_set import BadVoters, VoterHistory, VoterRecord, VoterSet
 from .wal import WalFull, WriteAheadLog
 from .wal_format import MAX_COMMAND_BYTES
@@ -59,7 +59,7 @@ class RaftInvariantBroken(AssertionError):
 
 
 @dataclass(frozen=True, slots=True)
-class Timing:
+class ElectionTiming:
     """Timing of elections in seconds.
 
     A voter that hears no leader starts an election after a random time between ``election_min_s`` and
@@ -97,9 +97,9 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         wal: WriteAheadLog,
         transport: BarrierTransport,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         apply: Callable[[int, int, bytes], bytes],
-        timing: Timing,
+        timing: ElectionTiming,
     ) -> None:
         # Set all of these before super().__init__, which already calls overrides.
         self._wal = wal
@@ -176,7 +176,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         """Return the voters in force at an applied entry which no snapshot has replaced."""
         return self._history.at(index)
 
-    def receive(self, node_id: int, message: Message) -> None:
+    def receive(self, node_id: int, message: RaftMessage) -> None:
         """Process a message from the authenticated node ``node_id``.
 
         If the disk has no room for the reaction, the voter stays silent. A message whose term no elections can lead to
@@ -308,7 +308,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     def _turn(self, now: float) -> None:
         raise NotImplementedError
 
-    def _hear(self, node: Node, message: Message, now: float) -> None:
+    def _hear(self, node: Node, message: RaftMessage, now: float) -> None:
         raise NotImplementedError
 
     def _peer_connected(self, node: Node, now: float) -> None:
@@ -324,7 +324,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         self._stirred = False
         self._turn(self._clock.monotonic())
 
-    def _SyncObj__onMessageReceived(self, node: Node, message: Message) -> None:
+    def _SyncObj__onMessageReceived(self, node: Node, message: RaftMessage) -> None:
         # Replaced as a whole: D1, D4, D5, D10, D13, D14, D17. The log may not name the sender yet.
         self._hear(node, message, self._clock.monotonic())
 
@@ -458,7 +458,7 @@ def _tell(done: Callable[[Applied], None] | None, outcome: Applied) -> None:
         log.exception("the callback of a proposal raised an exception")
 
 
-def _configuration(wal: WriteAheadLog, timing: Timing) -> SyncObjConf:
+def _configuration(wal: WriteAheadLog, timing: ElectionTiming) -> SyncObjConf:
     return SyncObjConf(
         autoTick=False,  # no thread
         journalFile=wal,  # D2

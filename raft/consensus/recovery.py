@@ -39,14 +39,16 @@ def note_seat(directory: Path, storage: Storage, *, takes_part: bool, went_back:
     storage.sync_directory(directory)
 
 
-class Opened(NamedTuple):
+class OpenedLog(NamedTuple):
     """The recovered log and snapshot. The log has the snapshot's last entry, or starts right after it."""
 
     wal: WriteAheadLog
     snapshot: Snapshot | None
 
 
-def open_log(directory: Path, storage: Storage, store: SnapshotStore, *, segment_bytes: int = SEGMENT_BYTES) -> Opened:
+def open_log(
+    directory: Path, storage: Storage, store: SnapshotStore, *, segment_bytes: int = SEGMENT_BYTES
+) -> OpenedLog:
     """Recover the snapshots, then the log on top of the newest valid one. Blocks.
 
     A damaged newer snapshot is only logged if the log still reaches back to an older one, or to its beginning. Raises
@@ -62,4 +64,4 @@ def open_log(directory: Path, storage: Storage, store: SnapshotStore, *, segment
             raise SnapshotDamaged(f"{found.damaged[0].message}. {damage.message}") from damage
         raise
     judge_damage(found)
-    return Opened(wal, snapshot)
+    return OpenedLog(wal, snapshot)

@@ -11,7 +11,7 @@ from typing import Protocol
 Entry = tuple[bytes, int, int]
 
 
-class LogView(Protocol):
+class RaftLogView(Protocol):
     """The parts of a log that decisions need. Its first entry follows ``base_index`` (0: no entry was deleted)."""
 
     @property
@@ -30,14 +30,14 @@ class LogView(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Reject:
+class RejectEntries:
     """The follower's log differs before the message's entries. The leader should send from ``next_index``."""
 
     next_index: int
 
 
 @dataclass(frozen=True, slots=True)
-class Accept:
+class AcceptEntries:
     """Truncate, then append. Afterwards the log equals the leader's up to ``matched``; later entries may differ."""
 
     truncate_from: int | None  # first entry that differs from the leader's
@@ -45,30 +45,32 @@ class Accept:
     matched: int
 
 
-def decide_append(log: LogView, prev_index: int, prev_term: int, entries: Sequence[Entry]) -> Accept | Reject:
+def decide_append(
+    log: RaftLogView, prev_index: int, prev_term: int, entries: Sequence[Entry]
+) -> AcceptEntries | RejectEntries:
     """Return what a follower does with entries that follow (prev_index, prev_term) in the leader's log.
 
     Only an entry that *differs* causes a truncation. A repeated or late message changes nothing, because its entries
     are already there (D1).
     """
     if prev_index > log.last_index:
-        return Reject(log.last_index + 1)
+        return RejectEntries(log.last_index + 1)
     if prev_index < log.base_index:
         # Entries that a snapshot replaced are committed, so they equal the leader's and need no comparison.
         known = min(log.base_index - prev_index, len(entries))
         if known < log.base_index - prev_index:
-            return Accept(None, (), prev_index + known)
+            return AcceptEntries(None, (), prev_index + known)
         return decide_append(log, log.base_index, log.term_at(log.base_index), entries[known:])
     if log.term_at(prev_index) != prev_term:
-        return Reject(_start_of_term(log, prev_index))
+        return RejectEntries(_start_of_term(log, prev_index))
     for position, (_, index, term) in enumerate(entries):
         if index > log.last_index or log.term_at(index) != term:
             truncate_from = index if index <= log.last_index else None
-            return Accept(truncate_from, entries[position:], prev_index + len(entries))
-    return Accept(None, (), prev_index + len(entries))
+            return AcceptEntries(truncate_from, entries[position:], prev_index + len(entries))
+    return AcceptEntries(None, (), prev_index + len(entries))
 
 
-def _start_of_term(log: LogView, index: int) -> int:
+def _start_of_term(log: RaftLogView, index: int) -> int:
     # Skip the whole conflicting term in one round trip (end of the paper's section 5.3). Entry 1 and the base are the
     # same in all logs.
     term, lowest = log.term_at(index), max(log.base_index + 1, 2)

@@ -96,7 +96,7 @@ class Snapshot(NamedTuple):
     state: bytes
 
 
-class Recovered(NamedTuple):
+class RecoveredSnapshot(NamedTuple):
     """The newest valid snapshot at a start, and the damage of newer ones."""
 
     snapshot: Snapshot | None
@@ -146,7 +146,7 @@ class SnapshotStore:
         self._storage = storage
         self._cluster_id = cluster_id
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredSnapshot:
         """Return the newest valid snapshot, and the damage of newer ones, which the caller must judge.
 
         The directory is synced first. An earlier run may have ended before it did so, and the log drops entries because
@@ -161,10 +161,10 @@ class SnapshotStore:
                 snapshot = self._read(path)
                 if snapshot.id.index != index:
                     raise SnapshotDamaged(f"its name is wrong: it ends with entry {snapshot.id.index}")
-                return Recovered(snapshot, tuple(damaged))
+                return RecoveredSnapshot(snapshot, tuple(damaged))
             except SnapshotDamaged as damage:
                 damaged.append(SnapshotDamaged(f"{path}: {damage.message}"))
-        return Recovered(None, tuple(damaged))
+        return RecoveredSnapshot(None, tuple(damaged))
 
     def _read(self, path: Path) -> Snapshot:
         return decode_snapshot(self._storage.read_bytes(path), self._cluster_id)
@@ -245,7 +245,7 @@ class SnapshotStore:
         return self._directory / f"{index:020}{_SUFFIX}"
 
 
-def judge_damage(found: Recovered) -> None:
+def judge_damage(found: RecoveredSnapshot) -> None:
     """Log the damage of newer snapshots. It does no harm, because the log reaches back to ``found.snapshot``."""
     for damage in found.damaged:
         log.error("%s. This node continues, because its log has all entries after the snapshot before it.", damage)

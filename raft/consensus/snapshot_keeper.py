@@ -11,15 +11,15 @@ from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import Storage
 
 from ..peers.session import PeerSession
 from .compaction import SnapshotOffer
 from .engine import SafeSyncObj
-from .group_commit import RunBlocking
-from .recovery import Opened, note_seat, open_log
+from .group_commit import RunSync
+from .recovery import OpenedLog, note_seat, open_log
 from .snapshot import (
     Snapshot,
     SnapshotDamaged,
@@ -30,8 +30,8 @@ from .snapshot import (
     encode_snapshot,
     snapshot_meta,
 )
-from .snapshot_transfer import SnapshotDesk, SnapshotFetcher, TransferFailed
-from .voter_set import Endpoint, VoterHistory, VoterRecord, VoterSet
+from .snapshot_transfer import SnapshotFetcher, SnapshotHandler, TransferFailed
+from .voter_set import VoterEndpoint, VoterHistory, VoterRecord, VoterSet
 from .wal import EntryId, WriteAheadLog
 from .wal_segments import WalFull
 
@@ -69,7 +69,7 @@ class StateHooks(NamedTuple):
     restore: Callable[[bytes], Callable[[], None]]
 
 
-class SnapshotKeeper:
+class SnapshotManager:
     """Takes, fetches and installs a voter's snapshots.
 
     Call ``recover``, then ``start``, and ``look`` after each tick of the engine. ``failed`` is called with a job that
@@ -81,14 +81,14 @@ class SnapshotKeeper:
         *,
         cluster_id: str,
         founders: VoterSet,
-        addresses: Mapping[int, Endpoint],
+        addresses: Mapping[int, VoterEndpoint],
         directory: Path,
         storage: Storage,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         secret: bytes | None,
         hooks: StateHooks | None,
-        run_blocking: RunBlocking,
+        run_blocking: RunSync,
         wake: Callable[[], None],
         failed: Callable[[asyncio.Task[None]], None],
     ) -> None:
@@ -104,7 +104,7 @@ class SnapshotKeeper:
         self._failed = failed
         self._store = SnapshotStore(directory / "snapshots", storage, cluster_id)
         self._fetcher = SnapshotFetcher(secret, cluster_id, chance)
-        self.desk = SnapshotDesk(self._store, secret, cluster_id, run_blocking)
+        self.desk = SnapshotHandler(self._store, secret, cluster_id, run_blocking)
         self.jobs: set[asyncio.Task[None]] = set()
         self.installed = 0  # number of snapshots installed from a leader since the start
         self._saving = asyncio.Lock()  # only one file is written at a time
@@ -117,7 +117,7 @@ class SnapshotKeeper:
 
         Raises WalDamaged, SnapshotDamaged and OSError.
         """
-        opened: Opened = await self._run_blocking(self._open)
+        opened: OpenedLog = await self._run_blocking(self._open)
         snapshot = opened.snapshot
         try:
             voters = VoterHistory(self._founders, None if snapshot is None else snapshot.meta.voter_record)
@@ -158,7 +158,7 @@ class SnapshotKeeper:
         finally:
             wal.close()
 
-    def _open(self) -> Opened:
+    def _open(self) -> OpenedLog:
         self._storage.mkdir(self._directory, private=True)  # the metadata has the keys by which passwords are checked
         return open_log(self._directory / "wal", self._storage, self._store)
 

@@ -15,13 +15,13 @@ import re
 import aiohttp
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 from ..peers.http_body import BodyTooLarge, read_body
 from ..peers.http_proof import NONCE_HEADER, PROOF_HEADER, TLS_HEADER, is_relayed, prove, proves
 from ..peers.proved import has_proved
 from ..peers.session import PeerSession
-from .group_commit import RunBlocking
+from .group_commit import RunSync
 from .snapshot import MAX_SNAPSHOT_BYTES, SnapshotId, SnapshotStore
 
 SNAPSHOT_PATH = "/internal/raft/snapshot"
@@ -36,10 +36,10 @@ class TransferFailed(Exception):
     """A piece could not be fetched. The message has the reason."""
 
 
-class SnapshotDesk:
+class SnapshotHandler:
     """Serves this node's snapshots to the other voters."""
 
-    def __init__(self, store: SnapshotStore, secret: bytes | None, cluster_id: str, run_blocking: RunBlocking) -> None:
+    def __init__(self, store: SnapshotStore, secret: bytes | None, cluster_id: str, run_blocking: RunSync) -> None:
         self._store = store
         self._secret = secret
         self._cluster_id = cluster_id
@@ -75,7 +75,7 @@ class SnapshotFetcher:
 
     session: PeerSession  # set before the first fetch
 
-    def __init__(self, secret: bytes | None, cluster_id: str, chance: Chance) -> None:
+    def __init__(self, secret: bytes | None, cluster_id: str, chance: RandomSource) -> None:
         self._secret = secret
         self._cluster_id = cluster_id
         self._chance = chance

@@ -21,12 +21,12 @@ import aiohttp
 from aiohttp import web
 from pysyncobj.node import Node
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.wire.frames import CloseCode, Payload
-from ottla.wire.stream import Stream
+from ottla.wire.stream import WebSocketStream
 from ottla.wire.upgrade import accept_stream, open_stream
 
-from ..peers.copied_directories import Acknowledged, Twins
+from ..peers.copied_directories import Acknowledged, DuplicateNodeDetector
 from ..peers.handshake import (
     DIRECTORY_COPIED,
     LOG_WENT_BACK,
@@ -38,9 +38,9 @@ from ..peers.handshake import (
 )
 from ..peers.session import PeerSession
 from .barrier import BarrierTransport
-from .codec import MAX_MESSAGE_BYTES, MalformedMessage, Message, decode
+from .codec import MAX_MESSAGE_BYTES, MalformedMessage, RaftMessage, decode
 from .outbound import SEQUENCE, Outbound
-from .voter_set import Endpoint as Endpoint
+from .voter_set import VoterEndpoint as VoterEndpoint
 
 log = logging.getLogger(__name__)
 
@@ -67,10 +67,10 @@ class Received(NamedTuple):
     """A message from ``node_id`` was received."""
 
     node_id: int
-    message: Message
+    message: RaftMessage
 
 
-Event: TypeAlias = Connected | Received
+TransportEvent: TypeAlias = Connected | Received
 
 
 class RaftTransport(BarrierTransport):
@@ -89,9 +89,9 @@ class RaftTransport(BarrierTransport):
     def __init__(
         self,
         local: PeerIdentity,
-        peers: Mapping[int, Endpoint],
+        peers: Mapping[int, VoterEndpoint],
         secret: bytes | None,
-        chance: Chance,
+        chance: RandomSource,
         wake: Callable[[], None],
         cluster_level: Callable[[], int] = lambda: 1,
         refused: Callable[[], None] = lambda: None,
@@ -101,23 +101,25 @@ class RaftTransport(BarrierTransport):
         super().__init__()
         self._acknowledged_by = acknowledged_by
         self._has_forgotten = has_forgotten
-        self._twins = Twins()
+        self._twins = DuplicateNodeDetector()
         self._refused = refused
         self._cluster_level = cluster_level
         self._local = local
-        self._peers: dict[int, Endpoint] = {}
-        self._guests: dict[int, Endpoint] = {}  # all nodes that have connected here
-        self.addresses: dict[int, Endpoint] = {}
-        self._named: dict[int, Endpoint] = {}  # the same nodes, where the log or their handshake says that they are
-        self._seen: dict[int, Endpoint] = {}  # where nodes were seen, which may be elsewhere
+        self._peers: dict[int, VoterEndpoint] = {}
+        self._guests: dict[int, VoterEndpoint] = {}  # all nodes that have connected here
+        self.addresses: dict[int, VoterEndpoint] = {}
+        self._named: dict[
+            int, VoterEndpoint
+        ] = {}  # the same nodes, where the log or their handshake says that they are
+        self._seen: dict[int, VoterEndpoint] = {}  # where nodes were seen, which may be elsewhere
         self._secret = secret
         self._chance = chance
         self._wake = wake
         self._directories: dict[int, str] | None = None
         self._links: dict[int, Outbound] = {}
-        self._inbound: dict[int, Stream] = {}
-        self._inbox: deque[Event] = deque()
-        self._held_back: list[Stream] = []  # not read until the inbox has room
+        self._inbound: dict[int, WebSocketStream] = {}
+        self._inbox: deque[TransportEvent] = deque()
+        self._held_back: list[WebSocketStream] = []  # not read until the inbox has room
         self._session: PeerSession | None = None
         self._dialers: dict[int, asyncio.Task[None]] = {}
         self._ending: set[asyncio.Task[None]] = set()
@@ -126,7 +128,7 @@ class RaftTransport(BarrierTransport):
 
     # Called by the engine
 
-    def deliver(self, node: Node, message: Message) -> bool:
+    def deliver(self, node: Node, message: RaftMessage) -> bool:
         """Queue ``message`` for ``node``. Returns False if there is no connection."""
         link = self._links.get(node.id)
         if link is None or not link.up:
@@ -134,7 +136,7 @@ class RaftTransport(BarrierTransport):
         link.put(message)
         return True
 
-    def take_events(self) -> list[Event]:
+    def take_events(self) -> list[TransportEvent]:
         """Return all events since the last call, in order."""
         events = list(self._inbox)
         self._inbox.clear()
@@ -143,7 +145,7 @@ class RaftTransport(BarrierTransport):
             stream.resume()
         return events
 
-    def _happened(self, event: Event) -> None:
+    def _happened(self, event: TransportEvent) -> None:
         self._inbox.append(event)
         self._wake()
 
@@ -154,20 +156,20 @@ class RaftTransport(BarrierTransport):
         self._session = session
         self._connect()
 
-    def follow(self, peers: Mapping[int, Endpoint]) -> None:
+    def follow(self, peers: Mapping[int, VoterEndpoint]) -> None:
         """Connect to these nodes from now on. Connections to others end, except to nodes that have connected here."""
         self._peers = dict(peers)
         self._connect()
 
     def seen(self, node_id: int, host: str, port: int) -> None:
         """Note that a node may be at this address now."""
-        self._seen[node_id] = Endpoint(host, port)
+        self._seen[node_id] = VoterEndpoint(host, port)
 
     def is_elsewhere(self, node_id: int) -> bool:
         """Return whether a node is tried, or was reached, at another address than the log has."""
         return self.addresses.get(node_id) != self._named.get(node_id)
 
-    def _try_elsewhere(self, node_id: int, named: Endpoint) -> None:
+    def _try_elsewhere(self, node_id: int, named: VoterEndpoint) -> None:
         """Change between the address that the log has and the one where the node was seen."""
         seen = self._seen.get(node_id)
         if seen is not None and self._named.get(node_id) == named:
@@ -206,7 +208,7 @@ class RaftTransport(BarrierTransport):
 
     # Sending
 
-    async def _dial(self, node_id: int, peer: Endpoint, link: Outbound) -> None:
+    async def _dial(self, node_id: int, peer: VoterEndpoint, link: Outbound) -> None:
         backoff = BACKOFF_FIRST_S
         while True:
             # Clear it here and not during the pause: the peer may connect while this node still dials in vain.
@@ -241,7 +243,7 @@ class RaftTransport(BarrierTransport):
             async with asyncio.timeout(seconds - BACKOFF_FIRST_S):
                 await link.met.wait()
 
-    async def _converse(self, node_id: int, peer: Endpoint, link: Outbound) -> bool:
+    async def _converse(self, node_id: int, peer: VoterEndpoint, link: Outbound) -> bool:
         """Open one connection and use it until it ends. Returns whether messages could be sent."""
         assert self._session is not None
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
@@ -344,11 +346,11 @@ class RaftTransport(BarrierTransport):
         if peer.host:
             self.seen(peer.node_id, peer.host, peer.port)
             # Even if the log names this node now: a snapshot may replace the voters by others.
-            self._guests[peer.node_id] = Endpoint(peer.host, peer.port, peer.directory_id)
+            self._guests[peer.node_id] = VoterEndpoint(peer.host, peer.port, peer.directory_id)
             self._connect()
         return peer.node_id in self._links
 
-    async def _receive(self, node_id: int, stream: Stream) -> None:
+    async def _receive(self, node_id: int, stream: WebSocketStream) -> None:
         over, expected, malformed = asyncio.Event(), 0, False
 
         def take(data: Payload) -> None:
@@ -375,7 +377,7 @@ class RaftTransport(BarrierTransport):
             await stream.close(CloseCode.PROTOCOL_ERROR, BAD_FRAME)
 
 
-def _decode_frame(data: Payload, expected: int) -> Message:
+def _decode_frame(data: Payload, expected: int) -> RaftMessage:
     if len(data) < SEQUENCE.size:
         raise MalformedMessage(f"a frame of {len(data)} bytes is too short")
     (sequence,) = SEQUENCE.unpack_from(data)

@@ -16,7 +16,7 @@ from ..peers.copied_directories import Acknowledged
 from .compaction import Compaction
 from .pysyncobj_core import Applied
 from .replication import Progress
-from .voter_set import VOTERS, Endpoint, VoterSet
+from .voter_set import VOTERS, VoterEndpoint, VoterSet
 from .wal import EntryId, WalFull
 
 LEARNERS_MAX = 2
@@ -29,14 +29,14 @@ class VoterChanges(Compaction):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._progress: dict[Node, Progress] = {}  # of this node's latest leadership
-        self._learners: dict[int, Endpoint] = {}
+        self._learners: dict[int, VoterEndpoint] = {}
         self._learners_term = 0  # the highest term that a learner claims
         self._has_new_partners = False
         super().__init__(*arguments, **keywords)
 
     # --- what the driver uses ----------------------------------------------------------------------------------------
 
-    def new_partners(self) -> Mapping[int, Endpoint] | None:
+    def new_partners(self) -> Mapping[int, VoterEndpoint] | None:
         """Return the nodes that this one must reach, if they have changed since the last call.
 
         These are the other voters and, for a leader, learners and nodes whose removal is not committed.
@@ -49,7 +49,7 @@ class VoterChanges(Compaction):
             return voters
         return {**self._learners, **self._leaving(), **voters}
 
-    def teach(self, learners: Mapping[int, Endpoint]) -> None:
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """Send the log to these nodes as well, and to no other learners. Only a leader does so, in its own term."""
         assert len(learners) <= LEARNERS_MAX
         if not self.is_leader:
@@ -160,7 +160,7 @@ class VoterChanges(Compaction):
             progress.leaves = node in leaving
             self._progress[node] = progress
 
-    def _leaving(self) -> Mapping[int, Endpoint]:
+    def _leaving(self) -> Mapping[int, VoterEndpoint]:
         """Return the voter whose removal is not committed yet, if there is one. It cannot be a learner until then."""
         if self._history.newest.index <= self.commit_index:
             return {}

@@ -17,7 +17,7 @@ VOTERS_MAX = 9
 """Four, six or eight voters exist only while one is exchanged for another."""
 
 
-class Endpoint(NamedTuple):
+class VoterEndpoint(NamedTuple):
     """Address of a voter, and the id of its data directory, which proves its identity (None: not checked)."""
 
     host: str
@@ -40,15 +40,15 @@ class BadVoters(ValueError):
     """A record of voters that this release cannot read, or that cannot follow the one before."""
 
 
-class VoterSet(Mapping[int, Endpoint]):
+class VoterSet(Mapping[int, VoterEndpoint]):
     """The voters in force, by node id."""
 
     __slots__ = ("_endpoints",)
 
-    def __init__(self, endpoints: Mapping[int, Endpoint]) -> None:
+    def __init__(self, endpoints: Mapping[int, VoterEndpoint]) -> None:
         self._endpoints = {node_id: endpoints[node_id] for node_id in sorted(endpoints)}
 
-    def __getitem__(self, node_id: int) -> Endpoint:
+    def __getitem__(self, node_id: int) -> VoterEndpoint:
         return self._endpoints[node_id]
 
     def __iter__(self) -> Iterator[int]:
@@ -64,7 +64,7 @@ class VoterSet(Mapping[int, Endpoint]):
         """Return whether these nodes are more than half of the voters. Others among them do not count."""
         return 2 * sum(node_id in self._endpoints for node_id in nodes) > len(self._endpoints)
 
-    def with_voter(self, node_id: int, endpoint: Endpoint) -> "VoterSet":
+    def with_voter(self, node_id: int, endpoint: VoterEndpoint) -> "VoterSet":
         """Return the set with another voter, or with another address of one."""
         return VoterSet({**self._endpoints, node_id: endpoint})
 
@@ -96,7 +96,7 @@ class VoterSet(Mapping[int, Endpoint]):
             record = msgspec.msgpack.decode(data, type=_Record)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise BadVoters(f"the voters cannot be read: {error}") from error
-        return cls({number: Endpoint(host, port, directory) for number, directory, host, port in record.voters})
+        return cls({number: VoterEndpoint(host, port, directory) for number, directory, host, port in record.voters})
 
 
 class VoterRecord(NamedTuple):

@@ -2,7 +2,7 @@
 
 from pysyncobj.node import Node
 
-from .codec import Message, PreVote, RequestVote, ResponsePreVote, ResponseVote, TimeoutNow
+from .codec import PreVote, RaftMessage, RequestVote, ResponsePreVote, ResponseVote, TimeoutNow
 from .pysyncobj_core import PySyncObjCore, Role
 
 
@@ -67,11 +67,11 @@ class Elections(PySyncObjCore):
         last = self._wal.last_index
         self._to_all_after_sync(RequestVote(self.term, last, self._wal.term_at(last), transfer))
 
-    def _to_all(self, message: Message) -> None:
+    def _to_all(self, message: RaftMessage) -> None:
         for node in self._others:
             self._barrier.send(node, message)
 
-    def _to_all_after_sync(self, message: Message) -> None:
+    def _to_all_after_sync(self, message: RaftMessage) -> None:
         for node in self._others:
             self._barrier.send_after(self._wal.hard_state_end, self._wal.synced_position, node, message)
 

@@ -22,12 +22,12 @@ from .wal_format import (
     FILE_HEADER,
     WAL_ADVICE,
     Append,
+    FileStart,
     HardState,
-    Record,
     Reset,
-    Start,
     Truncate,
     WalDamaged,
+    WalRecord,
 )
 from .wal_segments import Segments, WalFull as WalFull
 
@@ -104,8 +104,8 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         if self._base.term == _UNKNOWN_TERM:
             self._forget(self._base.index + 1)  # the snapshot has it too, and its term is known
 
-    def _recall(self, record: Record, end: int, oldest_file: bool) -> None:
-        if isinstance(record, Start):
+    def _recall(self, record: WalRecord, end: int, oldest_file: bool) -> None:
+        if isinstance(record, FileStart):
             place = EntryId(record.index, record.term)
             if (oldest_file or self.last == (place.index, _UNKNOWN_TERM)) and not self._entries:
                 self._base, self._base_end = place, end
@@ -116,7 +116,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         else:
             self._remember(record, end)
 
-    def _remember(self, record: Record, end: int) -> None:
+    def _remember(self, record: WalRecord, end: int) -> None:
         match record:
             case Append(index, term, command):
                 if index != self.last_index + 1:
@@ -138,7 +138,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
                 self._hard_state = record
                 self.hard_state_end = end
 
-    def _write(self, record: Record) -> None:
+    def _write(self, record: WalRecord) -> None:
         if self._files.end - self._files.current.begins >= self._segment_bytes:
             self._try_roll()
         self.position = self._files.append(record, self.synced_position)
@@ -148,7 +148,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
     @failpoint("raft.roll")
     def _try_roll(self) -> None:
         try:
-            self.position = self._files.roll(Start(*self.last), self._hard_state)
+            self.position = self._files.roll(FileStart(*self.last), self._hard_state)
         except WalFull:
             return  # the current file is used further, and the next write to it reports the full disk
         self.on_write()

@@ -93,7 +93,7 @@ class HardState:
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class FileStart:
     """Start of a file that continues after entry ``index`` of ``term``, the last one of the file before."""
 
     index: int
@@ -108,13 +108,13 @@ class Reset:
     term: int
 
 
-Record: TypeAlias = Append | Truncate | HardState | Start | Reset
+WalRecord: TypeAlias = Append | Truncate | HardState | FileStart | Reset
 
 
-class Placed(NamedTuple):
+class PositionedRecord(NamedTuple):
     """A decoded record, the position of the next one, and the position below which the file was durable before it."""
 
-    record: Record
+    record: WalRecord
     end: int
     synced: int
 
@@ -131,7 +131,7 @@ def check_file_header(data: bytes) -> None:
         raise WalDamaged("there is no write-ahead log header of this version at byte 0")
 
 
-def encode_record(record: Record, position: int, synced: int) -> bytes:
+def encode_record(record: WalRecord, position: int, synced: int) -> bytes:
     """Return the encoded record. It is valid only at this ``position`` of the file."""
     match record:
         case Append():
@@ -140,14 +140,14 @@ def encode_record(record: Record, position: int, synced: int) -> bytes:
             body = _HEAD.pack(_Type.TRUNCATE, synced) + _TRUNCATE.pack(record.from_index)
         case HardState():
             body = _HEAD.pack(_Type.HARD_STATE, synced) + _HARD_STATE.pack(record.term, record.voted_for or 0)
-        case Start():
+        case FileStart():
             body = _HEAD.pack(_Type.START, synced) + _START.pack(record.index, record.term)
         case Reset():
             body = _HEAD.pack(_Type.RESET, synced) + _START.pack(record.index, record.term)
     return _PREFIX.pack(len(body), _crc(position, body)) + body
 
 
-def decode_record(data: bytes, position: int) -> Placed | None:
+def decode_record(data: bytes, position: int) -> PositionedRecord | None:
     """Return the record at ``position`` of ``data`` (the whole file), or None if there is no complete, valid one."""
     if position + _PREFIX.size + _HEAD.size > len(data):
         return None
@@ -157,10 +157,10 @@ def decode_record(data: bytes, position: int) -> Placed | None:
         return None
     kind, synced = _HEAD.unpack_from(data, start)
     record = _decode_payload(kind, data[start + _HEAD.size : end])
-    return None if record is None else Placed(record, end, synced)
+    return None if record is None else PositionedRecord(record, end, synced)
 
 
-def decode_file(data: bytes) -> Iterator[Placed]:
+def decode_file(data: bytes) -> Iterator[PositionedRecord]:
     """Yield every record up to a torn tail, if there is one. Raises WalDamaged on any other damage."""
     check_file_header(data)
     position = FILE_HEADER.size
@@ -185,7 +185,7 @@ def _refuse_damage(data: bytes, position: int) -> None:
             )
 
 
-def _decode_payload(kind: int, payload: bytes) -> Record | None:
+def _decode_payload(kind: int, payload: bytes) -> WalRecord | None:
     if kind == _Type.APPEND and len(payload) > _APPEND.size:
         index, term = _APPEND.unpack_from(payload)
         return Append(index, term, payload[_APPEND.size :])
@@ -195,7 +195,7 @@ def _decode_payload(kind: int, payload: bytes) -> Record | None:
         term, voted_for = _HARD_STATE.unpack(payload)
         return HardState(term, voted_for or None)
     if kind in (_Type.START, _Type.RESET) and len(payload) == _START.size:
-        return (Start if kind == _Type.START else Reset)(*_START.unpack(payload))
+        return (FileStart if kind == _Type.START else Reset)(*_START.unpack(payload))
     return None
 
 

@@ -21,11 +21,11 @@ from .wal_format import (
     FILE_HEADER,
     WAL_ADVICE,
     Append,
+    FileStart,
     HardState,
-    Record,
     Reset,
-    Start,
     WalDamaged,
+    WalRecord,
     decode_file,
     encode_file_header,
     encode_record,
@@ -59,9 +59,9 @@ class _Segment:
     def end(self) -> int:
         return self.begins + self.file.size()
 
-    def note(self, record: Record) -> None:
+    def note(self, record: WalRecord) -> None:
         match record:
-            case Start(index) | Reset(index):
+            case FileStart(index) | Reset(index):
                 self.follows = index
             case Append():
                 self.entries += 1
@@ -153,7 +153,7 @@ class Segments:
         self._segments.append(_Segment(number, self._directory / _name(number), file, begins))
         return self.current
 
-    def recover(self, remember: Callable[[Record, int, bool], None]) -> None:
+    def recover(self, remember: Callable[[WalRecord, int, bool], None]) -> None:
         """Read every record, call ``remember(record, end, first)`` for each, and cut off the last file's torn tail.
 
         ``first`` is true for records of the oldest file. Raises WalDamaged on other damage; ``remember`` may raise it
@@ -165,12 +165,12 @@ class Segments:
             except WalDamaged as damage:
                 raise WalDamaged(f"{damage.message} File: {segment.path}") from None
 
-    def _recover_one(self, segment: _Segment, remember: Callable[[Record, int, bool], None]) -> None:
+    def _recover_one(self, segment: _Segment, remember: Callable[[WalRecord, int, bool], None]) -> None:
         oldest, last = segment is self._segments[0], segment is self.current
         segment.begins = 0 if oldest else self._segments[self._segments.index(segment) - 1].end
         end, bare = FILE_HEADER.size, segment.number == 1
         for record, end, _ in decode_file(segment.file.read(0, segment.file.size())):
-            if not bare and not isinstance(record, Start | Reset):
+            if not bare and not isinstance(record, FileStart | Reset):
                 raise WalDamaged(
                     f"the record at byte {FILE_HEADER.size} does not name the entry before it. {WAL_ADVICE}"
                 )
@@ -195,7 +195,7 @@ class Segments:
         """Position after the last byte."""
         return self.current.end
 
-    def append(self, record: Record, synced: int) -> int:
+    def append(self, record: WalRecord, synced: int) -> int:
         """Write ``record`` and return the position of its end. Raises WalFull and OSError.
 
         ``synced`` is the position up to which the log is known to be durable.
@@ -216,7 +216,7 @@ class Segments:
         segment.note(record)
         return segment.end
 
-    def roll(self, head: Start | Reset, hard_state: HardState) -> int:
+    def roll(self, head: FileStart | Reset, hard_state: HardState) -> int:
         """Start a new file and return the position where its head ends.
 
         Raises OSError, and WalFull, which means that nothing has changed.

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ottla.log.environment.clock import Clock
 from ottla.log.model import BrokerEpoch, BrokerId
+from ottla.protocol.features import VOTER_CHANGES_LEVEL
 
 from ..consensus.proposals import QuorumUnavailable
 from ..metadata.commands import (
@@ -27,21 +28,21 @@ from ..metadata.commands import (
 )
 from ..metadata.digests import DigestVotes
 from ..metadata.image import Broker, MetadataImage
-from ..metadata.results import Refused, Result, decode_result, encode_result
+from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.state_machine import MetadataStateMachine
 from .balancing import Balancer
 from .controller_port import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Submitted
 from .internal_topics import next_replicas
 from .log_elections import LogElections, LogReport
 from .member_levels import MemberLevels
-from .quorum_seats import VOTERS_LEVEL, QuorumSeats
-from .sessions import Heartbeat, HeartbeatAnswer, Sessions
+from .quorum_seats import VoterManager
+from .sessions import BrokerSessions, Heartbeat, HeartbeatResult
 
 __all__ = [
     "Controller",
     "ControllerSettings",
     "Heartbeat",
-    "HeartbeatAnswer",
+    "HeartbeatResult",
     "Probe",
     "QuorumPort",
     "SubmitOutcome",
@@ -69,7 +70,7 @@ class Controller:
         settings: ControllerSettings,
         probe: Probe,
         voters: Callable[[], Collection[int]] = lambda: {1},
-        seats: QuorumSeats | None = None,
+        seats: VoterManager | None = None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._quorum = quorum
@@ -78,7 +79,7 @@ class Controller:
         self._settings = settings
         self._probe = probe
         self._sleep = sleep
-        self._sessions = Sessions(settings.session_s)
+        self._sessions = BrokerSessions(settings.session_s)
         self._seats = seats
         self._digests = DigestVotes(voters)
         self._levels = MemberLevels(voters, settings.session_s)
@@ -94,7 +95,7 @@ class Controller:
         self._wake = asyncio.Event()
         quorum.add_listener(self._wake.set)
 
-    def heartbeat(self, beat: Heartbeat) -> HeartbeatAnswer:
+    def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Renew a broker's session. A fenced broker that has applied its own fencing is unfenced."""
         self._notice_activation()
         if beat.digest is not None:
@@ -108,7 +109,7 @@ class Controller:
             self._settle(broker)
         if self._last_pass is not None and now - self._last_pass >= self._settings.tick_s:
             self._wake.set()  # this process is awake now; a timer of its own would wake it five times a second
-        return HeartbeatAnswer(
+        return HeartbeatResult(
             active=self._active_term is not None,
             leader_id=self._leader_id(),
             commit_index=self._quorum.commit_index,
@@ -125,7 +126,7 @@ class Controller:
         self._log_elections.note(report)
 
     def _wants_part(self, broker_id: BrokerId) -> bool | None:
-        is_open = self._seats is not None and self._machine.image.open_level >= VOTERS_LEVEL
+        is_open = self._seats is not None and self._machine.image.open_level >= VOTER_CHANGES_LEVEL
         return self._seats.wants(broker_id) if is_open and self._seats is not None else None
 
     def stream_opened(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
@@ -207,7 +208,7 @@ class Controller:
         self._balance(image, now)
         self._grow_topics(image)
         self._elect_by_logs(image, now)
-        if self._seats is not None and image.open_level >= VOTERS_LEVEL:
+        if self._seats is not None and image.open_level >= VOTER_CHANGES_LEVEL:
             self._seats.look(image, self._sessions, self._levels, now)
 
     def _open_level(self, image: MetadataImage) -> None:
@@ -338,5 +339,5 @@ def _unrequested(body: Body) -> Command:
     return Command(0, None, body)
 
 
-def _describe(submitted: Submitted) -> Result | str:
+def _describe(submitted: Submitted) -> CommandResult | str:
     return submitted.reason if submitted.result is None else decode_result(submitted.result)

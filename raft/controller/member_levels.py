@@ -8,14 +8,14 @@ from ottla.log.model import BrokerEpoch, BrokerId
 from ..metadata.commands import Body, OpenLevel, RetireNode, SetLevel
 from ..metadata.image import MetadataImage
 from ..metadata.levels import level_of, why_too_early
-from ..peers.levels import Levels
+from ..peers.levels import SupportedLevels
 from .sessions import Heartbeat
 
 
 class _Report(NamedTuple):
     broker_epoch: BrokerEpoch
     at: float
-    levels: Levels
+    levels: SupportedLevels
     sealed_level: int
 
 

@@ -12,7 +12,7 @@ from math import inf
 from typing import NamedTuple
 
 from ..consensus.voter_changes import LEARNERS_MAX
-from ..consensus.voter_set import Endpoint, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterSet
 
 AUTO = "auto"
 SUCCEEDED_S = 10.0
@@ -21,11 +21,11 @@ LEARNING_S = 10.0
 """A learner that is not ready after so long lets other members go first. Its disk may be full."""
 
 
-class Member(NamedTuple):
+class QuorumMember(NamedTuple):
     """A registered node, as the controller knows it. ``behind`` is None unless it is a voter or learner."""
 
     node_id: int
-    endpoint: Endpoint
+    endpoint: VoterEndpoint
     rack: str | None = None
     silent_s: float = 0.0  # since its last heartbeat
     may_vote: bool = True  # it is not being taken out of service, and its release knows the cluster's level
@@ -53,8 +53,8 @@ class SlowLearners:
         self._failed_at: dict[int, float] = {}
 
     def marked(
-        self, members: Mapping[int, Member], learners: Iterable[int], behind_max: int, now: float
-    ) -> dict[int, Member]:
+        self, members: Mapping[int, QuorumMember], learners: Iterable[int], behind_max: int, now: float
+    ) -> dict[int, QuorumMember]:
         """Note the state of the present learners, and return the members with their ``failed_at``."""
         waiting = (node_id for node_id in learners if node_id in members and not members[node_id].is_ready(behind_max))
         self._waiting_since = {node_id: self._waiting_since.get(node_id, now) for node_id in waiting}
@@ -65,19 +65,19 @@ class SlowLearners:
         return {**members, **failed}
 
 
-class Step(NamedTuple):
+class VoterStep(NamedTuple):
     """The next step. ``voters`` is the next set, if it is time for one; ``why`` is for the log.
 
     ``learners`` get the quorum's log from now on. With ``hands_over`` the leader must first let another voter lead.
     """
 
-    learners: Mapping[int, Endpoint]
+    learners: Mapping[int, VoterEndpoint]
     voters: VoterSet | None = None
     why: str = ""
     hands_over: bool = False
 
 
-class Wish(NamedTuple):
+class VoterPolicy(NamedTuple):
     """The cluster's settings. ``replace_s`` is how long a voter must be silent before another node replaces it.
 
     ``may_shrink`` says whether nodes were decommissioned. Then the number of voters follows that of the members.
@@ -94,8 +94,13 @@ def wanted_voters(members: int) -> int:
 
 
 def next_step(
-    voters: VoterSet, leader: int, members: Mapping[int, Member], gone: Collection[int], wish: Wish, ready_behind: int
-) -> Step:
+    voters: VoterSet,
+    leader: int,
+    members: Mapping[int, QuorumMember],
+    gone: Collection[int],
+    wish: VoterPolicy,
+    ready_behind: int,
+) -> VoterStep:
     """Return what the voters need next.
 
     ``gone`` are the voters whose nodes were decommissioned. A learner that lacks at most ``ready_behind`` entries can
@@ -120,7 +125,9 @@ def next_step(
         return _without(voters, removed[0], leader, learners, "it was decommissioned")
     moved = next((m for m in members.values() if _has_moved(voters, m)), None)
     if moved is not None:
-        return Step(learners, voters.with_voter(moved.node_id, moved.endpoint), f"n{moved.node_id} has a new address")
+        return VoterStep(
+            learners, voters.with_voter(moved.node_id, moved.endpoint), f"n{moved.node_id} has a new address"
+        )
     # A ready learner first takes a vote that is free. Otherwise two silent voters would leave for one newcomer.
     if silent and ready and count > 2 and (count % 2 or count >= wanted):
         return _without(voters, silent[0], leader, learners, f"it is silent, and n{ready[0].node_id} replaces it")
@@ -128,25 +135,25 @@ def next_step(
     needed = 1 if len(voters) % 2 == 0 else 2
     if count < wanted and len(ready) >= needed:
         best = ready[0]
-        return Step(learners, voters.with_voter(best.node_id, best.endpoint), f"n{best.node_id} becomes a voter")
+        return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), f"n{best.node_id} becomes a voter")
     if count == wanted and ready and not silent:
         best = ready[0]
         why = f"n{best.node_id} becomes a voter, because rack {best.rack} has none"
-        return Step(learners, voters.with_voter(best.node_id, best.endpoint), why)
+        return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), why)
     if count > wanted and not silent:
         unheard = (node_id for node_id in voters if node_id in members and not members[node_id].is_heard)
         last = max(unheard, default=None) or crowded or max(node_id for node_id in voters if node_id != leader)
         return _without(voters, last, leader, learners, f"{wanted} suit the cluster")
-    return Step(learners)
+    return VoterStep(learners)
 
 
-def _without(voters: VoterSet, node_id: int, leader: int, learners: Mapping[int, Endpoint], why: str) -> Step:
+def _without(voters: VoterSet, node_id: int, leader: int, learners: Mapping[int, VoterEndpoint], why: str) -> VoterStep:
     if node_id == leader:
-        return Step(learners, None, f"n{node_id} lets another voter lead: {why}", hands_over=True)
-    return Step(learners, voters.without(node_id), f"n{node_id} is no voter any more: {why}")
+        return VoterStep(learners, None, f"n{node_id} lets another voter lead: {why}", hands_over=True)
+    return VoterStep(learners, voters.without(node_id), f"n{node_id} is no voter any more: {why}")
 
 
-def _is_dead(member: Member | None, members: Mapping[int, Member], wish: Wish) -> bool:
+def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], wish: VoterPolicy) -> bool:
     """Return whether a voter was silent for long. If another node runs at its address, its disk is lost."""
     if member is None or member.silent_s == 0:
         return False
@@ -155,14 +162,16 @@ def _is_dead(member: Member | None, members: Mapping[int, Member], wish: Wish) -
     return member.silent_s >= (min(SUCCEEDED_S, wish.replace_s) if is_succeeded else wish.replace_s)
 
 
-def _has_moved(voters: VoterSet, member: Member) -> bool:
+def _has_moved(voters: VoterSet, member: QuorumMember) -> bool:
     """Return whether a running voter does not answer the leader because it has another address now."""
     known = voters.get(member.node_id)
     is_elsewhere = known is not None and known[:2] != member.endpoint[:2] and bool(member.endpoint.host)
     return is_elsewhere and member.silent_s == 0 and not member.is_heard
 
 
-def _best(staying: Iterable[int], voters: VoterSet, members: Mapping[int, Member], count: int) -> list[Member]:
+def _best(
+    staying: Iterable[int], voters: VoterSet, members: Mapping[int, QuorumMember], count: int
+) -> list[QuorumMember]:
     """Return the members that should get a vote next: first from racks without a voter, then the lowest ids.
 
     Slow learners come last. Two votes of one machine would be lost together. So a machine with a voter that is
@@ -170,7 +179,7 @@ def _best(staying: Iterable[int], voters: VoterSet, members: Mapping[int, Member
     """
     taken = {members[node_id].place for node_id in staying if node_id in members}
     free = [m for m in members.values() if m.node_id not in voters and m.may_vote and m.eligible and m.silent_s < 1.0]
-    chosen: list[Member] = []
+    chosen: list[QuorumMember] = []
     racks = _racks(members[node_id] for node_id in voters if node_id in members)
     while (free := [m for m in free if m.place not in taken]) and len(chosen) < count:
         best = min(free, key=lambda m: (m.failed_at, m.rack in racks, m.behind is None, m.node_id))
@@ -180,7 +189,7 @@ def _best(staying: Iterable[int], voters: VoterSet, members: Mapping[int, Member
     return chosen
 
 
-def _crowded(voters: VoterSet, members: Mapping[int, Member], leader: int) -> int | None:
+def _crowded(voters: VoterSet, members: Mapping[int, QuorumMember], leader: int) -> int | None:
     """Return a voter of the rack with the most voters, if that has several and the members are in several racks."""
     racks = Counter(members[node_id].rack for node_id in voters if node_id in members)
     del racks[None]
@@ -190,7 +199,7 @@ def _crowded(voters: VoterSet, members: Mapping[int, Member], leader: int) -> in
     return max(others, key=lambda member: (racks[member.rack], member.node_id)).node_id
 
 
-def _of_another_rack(voters: VoterSet, members: Mapping[int, Member]) -> list[Member]:
+def _of_another_rack(voters: VoterSet, members: Mapping[int, QuorumMember]) -> list[QuorumMember]:
     """Return a member whose rack has no voter, if all voters answer. With its vote, one more rack has one."""
     if not all(node_id in members and members[node_id].is_heard for node_id in voters):
         return []
@@ -198,5 +207,5 @@ def _of_another_rack(voters: VoterSet, members: Mapping[int, Member]) -> list[Me
     return [m for m in _best(voters, voters, members, 1) if m.rack is not None and m.rack not in racks]
 
 
-def _racks(members: Iterable[Member]) -> set[str]:
+def _racks(members: Iterable[QuorumMember]) -> set[str]:
     return {member.rack for member in members if member.rack is not None}

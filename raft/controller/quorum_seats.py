@@ -6,17 +6,16 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from ..consensus.voter_changes import BEHIND_MAX
-from ..consensus.voter_set import Endpoint, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterSet
 from ..metadata.image import ALL_BROKERS, MetadataImage
 from .controller_port import ProposalView
 from .member_levels import MemberLevels
-from .quorum_keeper import AUTO, Member, SlowLearners, Step, Wish, next_step
-from .sessions import Sessions
+from .quorum_keeper import AUTO, QuorumMember, SlowLearners, VoterPolicy, VoterStep, next_step
+from .sessions import BrokerSessions
 
 log = logging.getLogger(__name__)
 
-VOTERS_LEVEL = 2
-"""Older releases vote by the founders, whatever the log says. So the voters stay as they are below this level."""
+
 QUORUM_VOTERS = "quorum.voters"
 QUORUM_REPLACE_MS = "quorum.replace.ms"
 CHANGE_TIMEOUT_S = 10.0
@@ -38,7 +37,7 @@ class VotersPort(Protocol):
         """The quorum's leader."""
         ...
 
-    def teach(self, learners: Mapping[int, Endpoint]) -> None:
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """Send the log to these nodes as well."""
         ...
 
@@ -59,13 +58,13 @@ class VotersPort(Protocol):
         ...
 
 
-class QuorumSeats:
+class VoterManager:
     """Takes one step at a time. Only the active controller calls ``look``."""
 
-    def __init__(self, quorum: VotersPort, defaults: Wish) -> None:
+    def __init__(self, quorum: VotersPort, defaults: VoterPolicy) -> None:
         self._quorum = quorum
         self._defaults = defaults
-        self._learners: Mapping[int, Endpoint] = {}
+        self._learners: Mapping[int, VoterEndpoint] = {}
         self._slow = SlowLearners()
         self._changing: asyncio.Task[None] | None = None
         self._said = ""
@@ -83,7 +82,7 @@ class QuorumSeats:
         if self._changing is not None:
             self._changing.cancel()
 
-    def look(self, image: MetadataImage, sessions: Sessions, levels: MemberLevels, now: float) -> None:
+    def look(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> None:
         """Take the next step if one is due and none is under way."""
         if self._changing is not None and not self._changing.done():
             return
@@ -92,7 +91,7 @@ class QuorumSeats:
             return
         step = self._next(image, sessions, levels, now)
         self._looked_at = now
-        if step != Step({}):
+        if step != VoterStep({}):
             self._calm_in = None
         elif image is not self._calm_in:
             self._calm_in, self._calm_since = image, now
@@ -104,11 +103,11 @@ class QuorumSeats:
         elif step.voters is not None:
             self._changing = asyncio.create_task(self._change(step.voters, step.why), name="quorum-voters")
 
-    def _next(self, image: MetadataImage, sessions: Sessions, levels: MemberLevels, now: float) -> Step:
+    def _next(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> VoterStep:
         members = {
-            int(broker.broker_id): Member(
+            int(broker.broker_id): QuorumMember(
                 int(broker.broker_id),
-                Endpoint(broker.host, broker.port, broker.directory_id),
+                VoterEndpoint(broker.host, broker.port, broker.directory_id),
                 broker.rack,
                 sessions.silence_s(broker, now),
                 not (broker.draining or broker.drained or broker.fenced) and levels.is_sealed(image, broker.broker_id),
@@ -124,10 +123,10 @@ class QuorumSeats:
         gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
         return next_step(voters, self._quorum.leader_id or 0, members, gone, self._wish(image), BEHIND_MAX)
 
-    def _wish(self, image: MetadataImage) -> Wish:
+    def _wish(self, image: MetadataImage) -> VoterPolicy:
         configs = image.broker_configs.get(ALL_BROKERS, {})
         voters, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
-        return Wish(
+        return VoterPolicy(
             None if voters == AUTO else int(voters),
             self._defaults.replace_s if replace_ms is None else int(replace_ms) / 1000,
             bool(image.retired),

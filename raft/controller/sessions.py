@@ -8,7 +8,7 @@ from ottla.log.model import BrokerEpoch, BrokerId
 from ..metadata.commands import FenceBroker, UnfenceBroker
 from ..metadata.digests import ImageDigest
 from ..metadata.image import Broker
-from ..peers.levels import FIRST, Levels
+from ..peers.levels import FIRST, SupportedLevels
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,12 +19,14 @@ class Heartbeat:
     broker_epoch: BrokerEpoch
     applied_index: int
     digest: ImageDigest | None = None  # the newest digest that it computed of its metadata image
-    levels: Levels = FIRST  # of its release; the first one sends neither this field nor the next, and ignores both
+    levels: SupportedLevels = (
+        FIRST  # of its release; the first one sends neither this field nor the next, and ignores both
+    )
     sealed_level: int = 1  # releases that do not know this level do not start on its data directory
 
 
 @dataclass(frozen=True, slots=True)
-class HeartbeatAnswer:
+class HeartbeatResult:
     """The controller's response to a heartbeat."""
 
     active: bool  # False: this node is not the controller, and the other fields are only what it has applied
@@ -46,7 +48,7 @@ class _Session:
     condemned: bool = False  # its port refused connections, so it is dead before the session ends
 
 
-class Sessions:
+class BrokerSessions:
     """One session for each run of a broker. Times are monotonic seconds, given by the caller."""
 
     def __init__(self, session_s: float) -> None:

@@ -4,7 +4,7 @@
               X-Ottla-Nonce
               X-Ottla-Proof: HMAC-SHA256(secret, "tail-request" | cluster id | nonce | the five numbers), as hex
               403 for another cluster; without a secret, only the id in the request shows that
-    answer    200 and one TailAnswer as msgpack; or 409 and why, if the voter applied another entry at ``after``
+    answer    200 and one TailResponse as msgpack; or 409 and why, if the voter applied another entry at ``after``
               X-Ottla-Proof: HMAC-SHA256(secret, "tail-answer" | nonce | status | body)
 
 A voter answers at once if it has applied more than ``after`` or knows of a later leader than the observer. Otherwise it
@@ -30,21 +30,21 @@ Applying them takes an observer a few milliseconds.
 WAIT_MS_MAX = 5_000
 
 
-class View(NamedTuple):
+class LeaderAndTerm(NamedTuple):
     """The quorum's leader and term, as far as a node knows. Id 0 means no leader."""
 
     leader_id: int
     term: int
 
 
-class TailAnswer(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class TailResponse(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Entries that follow ``after`` without a gap.
 
     If there is a snapshot, there are no entries, and the snapshot must be installed first.
     """
 
     applied_index: int
-    view: View
+    view: LeaderAndTerm
     entries: tuple[Entry, ...]
     snapshot: SnapshotId | None
 
@@ -54,23 +54,23 @@ class Diverged(Exception):
 
 
 ENCODE = msgspec.msgpack.Encoder().encode
-DECODE = msgspec.msgpack.Decoder(TailAnswer).decode
+DECODE = msgspec.msgpack.Decoder(TailResponse).decode
 
 
 def answer_tail(
-    wal: WriteAheadLog, applied_index: int, snapshot: SnapshotId | None, view: View, after: EntryId
-) -> TailAnswer:
+    wal: WriteAheadLog, applied_index: int, snapshot: SnapshotId | None, view: LeaderAndTerm, after: EntryId
+) -> TailResponse:
     """Return a voter's answer to an observer that has applied the log up to ``after``. Raises Diverged.
 
     It has only entries that this voter has applied, so they are committed.
     """
     if after.index < wal.base_index:
-        return TailAnswer(applied_index, view, (), snapshot)
+        return TailResponse(applied_index, view, (), snapshot)
     if after.index > applied_index:
-        return TailAnswer(applied_index, view, (), None)
+        return TailResponse(applied_index, view, (), None)
     if wal.term_at(after.index) != after.term:
         raise Diverged(f"entry {after.index} has term {wal.term_at(after.index)} here, not {after.term}")
     if after.index == applied_index:
-        return TailAnswer(applied_index, view, (), None)
+        return TailResponse(applied_index, view, (), None)
     entries = wal.batch(after.index + 1, TAIL_BYTES)[: applied_index - after.index]
-    return TailAnswer(applied_index, view, tuple(entries), None)
+    return TailResponse(applied_index, view, tuple(entries), None)

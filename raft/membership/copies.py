@@ -11,7 +11,7 @@ from pathlib import Path
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
 
-from ..consensus.group_commit import RunBlocking
+from ..consensus.group_commit import RunSync
 from ..consensus.snapshot import (
     Snapshot,
     SnapshotDamaged,
@@ -22,7 +22,7 @@ from ..consensus.snapshot import (
 )
 from ..consensus.snapshot_keeper import Captured
 from ..consensus.wal import EntryId
-from .place import Place
+from .place import LogPosition
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ def read_copy(directory: Path, storage: Storage, cluster_id: str) -> Snapshot | 
     return decode_snapshot(storage.read_bytes(path), cluster_id) if storage.exists(path) else None
 
 
-class ObserverCopies:
+class ObserverSnapshots:
     """Writes copies while the node is an observer.
 
     ``look`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the state there.
@@ -52,9 +52,9 @@ class ObserverCopies:
         directory: Path,
         storage: Storage,
         cluster_id: str,
-        look: Callable[[], Place | None],
+        look: Callable[[], LogPosition | None],
         capture: Callable[[], Captured],
-        run_blocking: RunBlocking,
+        run_blocking: RunSync,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._directory = directory

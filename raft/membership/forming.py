@@ -11,17 +11,17 @@ from functools import partial
 
 import aiohttp
 
-from ..consensus.group_commit import RunBlocking
+from ..consensus.group_commit import RunSync
 from ..consensus.voter_set import VoterSet
 from ..peers.generation import FIRST_GENERATION, Generation
 from ..peers.levels import KNOWN
-from .forming_desk import FormingDesk, ask_node, url_of
+from .forming_desk import BootstrapHandler, ask_node, url_of
 from .forming_rules import (
     JOIN_MISMATCH,
     AdoptVoters,
-    Decision,
-    FormingAnswer,
-    Local,
+    BootstrapDecision,
+    BootstrapResponse,
+    LocalState,
     Observe,
     Refuse,
     Wait,
@@ -30,7 +30,7 @@ from .forming_rules import (
     split_address,
     split_text,
 )
-from .identity import Identity, Voter, cluster_id_of, founders_of
+from .identity import DirectoryIdentity, Voter, cluster_id_of, founders_of
 from .joining import JoinRefused, join_cluster
 from .known_voters import save_known_voters
 
@@ -43,7 +43,7 @@ MOVED_TRIES = 30
 """So often a node asks whether its cluster has moved to the addresses in ``--join``, until one answers."""
 
 
-class FormingRefused(Exception):
+class BootstrapRefused(Exception):
     """This node cannot join the cluster that it was given. ``code`` and the message are for the operator."""
 
     def __init__(self, code: str, message: str) -> None:
@@ -53,7 +53,7 @@ class FormingRefused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Formed:
+class BootstrapResult:
     """The cluster that this node belongs to. ``voter`` is None for an observer; a voter's position is its node id."""
 
     cluster_id: str
@@ -88,18 +88,18 @@ class Formed:
 
 
 async def form(
-    desk: FormingDesk,
+    desk: BootstrapHandler,
     *,
     host: str,
     port: int,
     session: aiohttp.ClientSession,
-    run_blocking: RunBlocking,
+    run_blocking: RunSync,
     report: Callable[[str], None],
-) -> Formed:
+) -> BootstrapResult:
     """Form or join a cluster, or read from the data directory which cluster this node belongs to.
 
     This waits without a limit. ``host`` and ``port`` are the address of a node without a ``join`` list. ``report`` is
-    called with a line of text whenever the reason for waiting changes. Raises FormingRefused.
+    called with a line of text whenever the reason for waiting changes. Raises BootstrapRefused.
     """
     identity = desk.directory.identity
     if identity.state == "formed":
@@ -116,7 +116,7 @@ async def form(
             case Observe() as observed:
                 return await _become(desk, await _join(desk, observed, session, report), run_blocking)
             case Refuse(code, message):
-                raise FormingRefused(code, message)
+                raise BootstrapRefused(code, message)
             case (WriteVoters() | AdoptVoters()) as decision:
                 return await _become(desk, decision, run_blocking)
             case Wait(waiting_for):
@@ -126,7 +126,7 @@ async def form(
         poll_s = await _pause(desk, poll_s)
 
 
-def _absence(desk: FormingDesk, host: str, port: int) -> str:
+def _absence(desk: BootstrapHandler, host: str, port: int) -> str:
     """Return a warning if no address in the list is this node's, and none has led to it; otherwise ""."""
     if desk.found_itself or (host.lower(), port) in map(split_address, desk.local.join):
         return ""
@@ -136,7 +136,7 @@ def _absence(desk: FormingDesk, host: str, port: int) -> str:
     )
 
 
-async def _pause(desk: FormingDesk, poll_s: float) -> float:
+async def _pause(desk: BootstrapHandler, poll_s: float) -> float:
     """Wait before asking again, for less time if a new node asks. Returns the length of the next pause."""
     await asyncio.sleep(POLL_FIRST_S)
     desk.asked.clear()
@@ -148,7 +148,7 @@ async def _pause(desk: FormingDesk, poll_s: float) -> float:
         return min(poll_s * 1.5, POLL_MAX_S)
 
 
-async def _has_moved(desk: FormingDesk, session: aiohttp.ClientSession) -> bool:
+async def _has_moved(desk: BootstrapHandler, session: aiohttp.ClientSession) -> bool:
     """Return whether this node's cluster is at the addresses in the list now, which are all new.
 
     This waits for another node of it for a while, because all of them may be starting.
@@ -158,7 +158,7 @@ async def _has_moved(desk: FormingDesk, session: aiohttp.ClientSession) -> bool:
         return False
     for _ in range(MOVED_TRIES):
         answers = await asyncio.gather(*(ask_node(desk, session, address) for address in join))
-        told = [each for each in answers if isinstance(each, FormingAnswer)]
+        told = [each for each in answers if isinstance(each, BootstrapResponse)]
         others = {each.cluster_id for each in told if each.node_nonce != desk.local.node_nonce} - {None}
         if others or len(told) == len(join):
             return others <= {identity.cluster_id}
@@ -166,20 +166,22 @@ async def _has_moved(desk: FormingDesk, session: aiohttp.ClientSession) -> bool:
     return False
 
 
-def _remembered(local: Local, identity: Identity, *, is_known: bool) -> Formed:
+def _remembered(local: LocalState, identity: DirectoryIdentity, *, is_known: bool) -> BootstrapResult:
     assert identity.cluster_id is not None
     assert identity.node_id is not None
     if not is_known:
-        raise FormingRefused(
+        raise BootstrapRefused(
             JOIN_MISMATCH,
             f"this node's cluster was formed by {','.join(voter.address for voter in identity.voters)}, but it was "
             f"started with --join {','.join(local.join)}. Use the former list, or none: the voters change by "
             "themselves.",
         )
-    return Formed(identity.cluster_id, identity.node_id, identity.voters, identity.founded_level, identity.generation)
+    return BootstrapResult(
+        identity.cluster_id, identity.node_id, identity.voters, identity.founded_level, identity.generation
+    )
 
 
-def _is_of(identity: Identity, join: tuple[str, ...]) -> bool:
+def _is_of(identity: DirectoryIdentity, join: tuple[str, ...]) -> bool:
     """Return whether a ``--join`` list fits the cluster in this data directory.
 
     A founder's list must name all founders; others may have joined since. An observer's list must name at least one of
@@ -193,7 +195,7 @@ def _is_of(identity: Identity, join: tuple[str, ...]) -> bool:
 
 
 async def _join(
-    desk: FormingDesk, observed: Observe, session: aiohttp.ClientSession, report: Callable[[str], None]
+    desk: BootstrapHandler, observed: Observe, session: aiohttp.ClientSession, report: Callable[[str], None]
 ) -> AdoptVoters:
     """Get a node id from any node of the cluster."""
     voters, level = observed.voters, observed.founded_level
@@ -209,15 +211,17 @@ async def _join(
             report=report,
         )
     except JoinRefused as refused:
-        raise FormingRefused(JOIN_REFUSED, str(refused)) from refused
+        raise BootstrapRefused(JOIN_REFUSED, str(refused)) from refused
     return AdoptVoters(voters, node_id, level, observed.generation)
 
 
-async def _become(desk: FormingDesk, decision: WriteVoters | AdoptVoters, run_blocking: RunBlocking) -> Formed:
+async def _become(
+    desk: BootstrapHandler, decision: WriteVoters | AdoptVoters, run_blocking: RunSync
+) -> BootstrapResult:
     # Save the identity before others can see it, so that no node adopts what this one could still forget.
     cluster_id = cluster_id_of(decision.voters, decision.founded_level)
     generation = decision.generation if isinstance(decision, AdoptVoters) else FIRST_GENERATION
-    identity = Identity(
+    identity = DirectoryIdentity(
         format_version=decision.founded_level,  # no older release starts on it
         directory_id=desk.directory.identity.directory_id,
         state="formed",
@@ -231,12 +235,12 @@ async def _become(desk: FormingDesk, decision: WriteVoters | AdoptVoters, run_bl
     if (newest := desk.known.newest) is not None:
         await run_blocking(partial(save_known_voters, desk.directory.path, desk.directory.storage, newest, generation))
     await run_blocking(lambda: desk.directory.save(identity))
-    return Formed(cluster_id, decision.node_id, decision.voters, decision.founded_level, generation)
+    return BootstrapResult(cluster_id, decision.node_id, decision.voters, decision.founded_level, generation)
 
 
-async def _ask_all(desk: FormingDesk, session: aiohttp.ClientSession) -> Decision:
+async def _ask_all(desk: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
     answers = await asyncio.gather(*(ask_node(desk, session, address) for address in desk.local.join))
-    told = [answer for answer in answers if isinstance(answer, FormingAnswer)]
+    told = [answer for answer in answers if isinstance(answer, BootstrapResponse)]
     desk.known.learn(told)
     desk.found_itself = desk.found_itself or any(answer.node_nonce == desk.local.node_nonce for answer in told)
     return decide_forming(desk.local, dict(zip(desk.local.join, answers, strict=True)))

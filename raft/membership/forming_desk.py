@@ -1,7 +1,7 @@
 """Questions between nodes about themselves: ``POST /internal/forming``, before and after a cluster is formed.
 
     request   {"nonce": ..., "asker": ...}      X-Ottla-Proof: HMAC-SHA256(secret, "request" | body), as hex
-    answer    FormingAnswer as JSON             X-Ottla-Proof: HMAC-SHA256(secret, "answer" | nonce | body)
+    answer    BootstrapResponse as JSON             X-Ottla-Proof: HMAC-SHA256(secret, "answer" | nonce | body)
 
 The request changes nothing, so repeating an old one does no harm. The answer is bound to the nonce of its request.
 Without a secret there are no proofs; nodes with and without a secret refuse each other.
@@ -17,17 +17,17 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.protocol.addresses import Address
 
-from ..consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..peers.generation import FIRST_GENERATION, Generation
 from ..peers.http_body import BodyTooLarge, read_body
 from ..peers.levels import KNOWN
 from ..peers.secrets import accepted
-from .forming_rules import FormingAnswer, Local, normalize_join, split_address
+from .forming_rules import BootstrapResponse, LocalState, normalize_join, split_address
 from .generations import KnownQuorum
-from .identity import DataDirectory, founders_of
+from .identity import LockedDirectory, founders_of
 from .known_voters import read_known_voters
 
 FORMING_PATH = "/internal/forming"
@@ -47,13 +47,15 @@ class _Ask(msgspec.Struct, frozen=True):
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
 
 
-class FormingDesk:
+class BootstrapHandler:
     """Answers other nodes' questions about this node, before and after the cluster is formed.
 
     Register its route before calling ``form``.
     """
 
-    def __init__(self, directory: DataDirectory, join: Sequence[str], secret: bytes | None, chance: Chance) -> None:
+    def __init__(
+        self, directory: LockedDirectory, join: Sequence[str], secret: bytes | None, chance: RandomSource
+    ) -> None:
         """``join`` has host:port of every voter, this one included; it is empty for a single node.
 
         Raises ValueError.
@@ -61,7 +63,9 @@ class FormingDesk:
         self.directory = directory
         self.secret = secret
         self.chance = chance
-        self.local = Local(chance.token_bytes(16).hex(), directory.identity.directory_id, normalize_join(list(join)))
+        self.local = LocalState(
+            chance.token_bytes(16).hex(), directory.identity.directory_id, normalize_join(list(join))
+        )
         self.asked = asyncio.Event()  # set when a node asks that has not asked before
         self.found_itself = False  # an address in the list has led to this node
         self.known = KnownQuorum(
@@ -92,10 +96,10 @@ class FormingDesk:
         proof = _prove(self.secret, b"answer", ask.nonce.encode(), answer)
         return web.Response(body=answer, content_type="application/json", headers={PROOF_HEADER: proof})
 
-    def answer(self) -> FormingAnswer:
+    def answer(self) -> BootstrapResponse:
         """Return this node's present state."""
         identity = self.directory.identity
-        return FormingAnswer(
+        return BootstrapResponse(
             node_nonce=self.local.node_nonce,
             directory_id=identity.directory_id,
             state=identity.state,
@@ -142,7 +146,7 @@ class FormingDesk:
         newest = await self.find_voters(session, addresses)
         return VoterSet({**{number: self._located(at) for number, at in voters.items()}, **newest.voters})
 
-    def _located(self, known: Endpoint) -> Endpoint:
+    def _located(self, known: VoterEndpoint) -> VoterEndpoint:
         host, port = self._answered_at.get(known.directory_id or "", known[:2])
         return known._replace(host=host, port=port)
 
@@ -161,7 +165,7 @@ class FormingDesk:
             self.asked.set()
 
 
-async def ask_node(desk: FormingDesk, session: aiohttp.ClientSession, address: str) -> FormingAnswer | str:
+async def ask_node(desk: BootstrapHandler, session: aiohttp.ClientSession, address: str) -> BootstrapResponse | str:
     """Return a node's answer, or why there is none."""
     nonce = desk.chance.token_bytes(16).hex()
     body = desk.ask(nonce)
@@ -177,7 +181,7 @@ async def ask_node(desk: FormingDesk, session: aiohttp.ClientSession, address: s
                 return response.headers.get("Ottla-Problem") or f"it answered with HTTP status {response.status}"
             if not _proved(desk.secret, response.headers.get(PROOF_HEADER, ""), b"answer", nonce.encode(), data):
                 return OTHER_SECRET
-            return msgspec.json.decode(data, type=FormingAnswer)
+            return msgspec.json.decode(data, type=BootstrapResponse)
     except (aiohttp.ClientError, OSError, TimeoutError):
         return ""
     except (BodyTooLarge, msgspec.MsgspecError, UnicodeDecodeError):

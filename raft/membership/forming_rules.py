@@ -16,7 +16,7 @@ import msgspec
 
 from ..peers.generation import FIRST_GENERATION, Generation
 from ..peers.handshake import WRONG_LEVEL
-from ..peers.levels import FIRST, KNOWN, Levels
+from ..peers.levels import FIRST, KNOWN, SupportedLevels
 from .identity import Voter, cluster_id_of
 
 JOIN_MISMATCH = "OTTLA-JOIN-MISMATCH"
@@ -25,7 +25,7 @@ VOTERS_MAX = 7
 _Text: TypeAlias = Annotated[str, msgspec.Meta(max_length=300)]
 
 
-class FormingAnswer(msgspec.Struct, frozen=True, kw_only=True):
+class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A node's description of itself.
 
     ``node_nonce`` is new at each start, so a node that receives its own has asked itself. ``voters`` are the founders.
@@ -39,7 +39,7 @@ class FormingAnswer(msgspec.Struct, frozen=True, kw_only=True):
     join: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=64)] = ()
     cluster_id: _Text | None = None
     voters: Annotated[tuple[Voter, ...], msgspec.Meta(max_length=VOTERS_MAX)] = ()
-    levels: Levels = FIRST
+    levels: SupportedLevels = FIRST
     founded_level: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 1
     newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
@@ -47,7 +47,7 @@ class FormingAnswer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalState:
     """This node.
 
     ``join`` is its normalized list, and ``address`` the one at which others reach it, as far as it knows.
@@ -58,7 +58,7 @@ class Local:
     join: tuple[str, ...]
     address: str = ""
 
-    def is_listed(self, told: "Mapping[str, FormingAnswer]") -> bool:
+    def is_listed(self, told: "Mapping[str, BootstrapResponse]") -> bool:
         """Return whether the list names this node: an address in it leads here, or equals this node's own."""
         return self.address in self.join or any(answer.node_nonce == self.node_nonce for answer in told.values())
 
@@ -106,7 +106,7 @@ class Refuse:
     message: str
 
 
-Decision: TypeAlias = Wait | WriteVoters | AdoptVoters | Observe | Refuse
+BootstrapDecision: TypeAlias = Wait | WriteVoters | AdoptVoters | Observe | Refuse
 
 
 def normalize_join(join: "tuple[str, ...] | list[str]") -> tuple[str, ...]:
@@ -129,9 +129,9 @@ def split_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def decide_forming(local: Local, answers: Mapping[str, FormingAnswer | str]) -> Decision:
+def decide_forming(local: LocalState, answers: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
     """Return what to do after each address of the list gave this answer, or none for the given reason."""
-    told = {address: answer for address, answer in answers.items() if isinstance(answer, FormingAnswer)}
+    told = {address: answer for address, answer in answers.items() if isinstance(answer, BootstrapResponse)}
     formed = {address: answer for address, answer in told.items() if answer.state == "formed"}
     if formed:
         return _join_formed(local, formed)
@@ -147,7 +147,7 @@ def decide_forming(local: Local, answers: Mapping[str, FormingAnswer | str]) -> 
     return _settle(local, told)
 
 
-def _join_formed(local: Local, formed: Mapping[str, FormingAnswer]) -> Decision:
+def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
     sets = {(answer.voters, answer.founded_level) for answer in formed.values()}
     if len(sets) > 1:
         return Refuse(
@@ -185,7 +185,7 @@ def split_text(address: str) -> str:
     return address.replace("[", "").replace("]", "").lower()
 
 
-def _check_identities(local: Local, told: Mapping[str, FormingAnswer]) -> Refuse | None:
+def _check_identities(local: LocalState, told: Mapping[str, BootstrapResponse]) -> Refuse | None:
     by_nonce: dict[str, str] = {}
     for address, answer in sorted(told.items()):
         if answer.node_nonce in by_nonce:
@@ -203,7 +203,7 @@ def _check_identities(local: Local, told: Mapping[str, FormingAnswer]) -> Refuse
     return None
 
 
-def _waiting_phrase(local: Local, address: str, answer: FormingAnswer | str | None) -> str | None:
+def _waiting_phrase(local: LocalState, address: str, answer: BootstrapResponse | str | None) -> str | None:
     if answer is None:
         return address
     if isinstance(answer, str):
@@ -213,7 +213,7 @@ def _waiting_phrase(local: Local, address: str, answer: FormingAnswer | str | No
     return None
 
 
-def _settle(local: Local, told: Mapping[str, FormingAnswer]) -> Decision:
+def _settle(local: LocalState, told: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
     first = local.join[0]
     if told[first].node_nonce != local.node_nonce:
         return Wait((f"{first} (it decides)",))

@@ -12,10 +12,10 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from ..consensus.group_commit import RunBlocking
+from ..consensus.group_commit import RunSync
 from ..consensus.voter_set import BadVoters, VoterRecord, VoterSet
 from ..peers.generation import Generation
-from .identity import DataDirectory
+from .identity import LockedDirectory
 from .known_voters import save_known_voters
 
 log = logging.getLogger(__name__)
@@ -26,14 +26,14 @@ LOOK_S = 5.0
 PAUSE_S = 1.0
 
 
-class Recovered(NamedTuple):
+class RecoveredQuorum(NamedTuple):
     """A generation of the quorum, and voters of it."""
 
     generation: Generation
     voters: VoterRecord
 
 
-class Told(Protocol):
+class PeerGeneration(Protocol):
     """The part of a question or an answer that says what another node follows."""
 
     @property
@@ -57,7 +57,7 @@ class Told(Protocol):
         ...
 
 
-def voters_told(told: Told) -> VoterRecord | None:
+def voters_told(told: PeerGeneration) -> VoterRecord | None:
     """Return the newest voters that another node knows. None: the founders."""
     try:
         return VoterRecord(told.newest_index, VoterSet.decoded(told.newest_voters)) if told.newest_index else None
@@ -68,13 +68,13 @@ def voters_told(told: Told) -> VoterRecord | None:
 class KnownQuorum:
     """The newest voters that a node knows, and the newer generation that it has heard of, if there is one."""
 
-    def __init__(self, directory: DataDirectory, newest: VoterRecord | None) -> None:
+    def __init__(self, directory: LockedDirectory, newest: VoterRecord | None) -> None:
         self._directory = directory
         self.newest = newest  # None: the founders
-        self.recovered: Recovered | None = None
+        self.recovered: RecoveredQuorum | None = None
         self.outdated = asyncio.Event()  # set once ``recovered`` is
 
-    def learn(self, told: Iterable[Told]) -> None:
+    def learn(self, told: Iterable[PeerGeneration]) -> None:
         """Note what others know. A node that belongs to a cluster ignores other clusters and older generations."""
         mine = self._directory.identity
         for each in told:
@@ -85,7 +85,7 @@ class KnownQuorum:
                 if voters.index > (0 if self.newest is None else self.newest.index):
                     self.newest = voters
             elif each.generation.number > max(mine.generation.number, self._heard_of):
-                self.recovered = Recovered(each.generation, voters)
+                self.recovered = RecoveredQuorum(each.generation, voters)
                 self.outdated.set()
 
     @property
@@ -103,7 +103,7 @@ class KnownQuorum:
         return 0 if self.recovered is None else self.recovered.generation.number
 
 
-def follow(directory: DataDirectory, recovered: Recovered) -> None:
+def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
     """Let this directory's next start follow a newer generation. The last write decides. Blocks. Raises OSError.
 
     Nothing changes if the directory has reached such a generation meanwhile.
@@ -124,9 +124,9 @@ class GenerationWatch:
 
     def __init__(
         self,
-        directory: DataDirectory,
+        directory: LockedDirectory,
         known: KnownQuorum,
-        run_blocking: RunBlocking,
+        run_blocking: RunSync,
         *,
         ask_all: Callable[[], Awaitable[object]],
         tell: Callable[[list[str]], Awaitable[object]],

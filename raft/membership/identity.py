@@ -13,10 +13,10 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from ottla.log.environment.chance import Chance, new_id
+from ottla.log.environment.chance import RandomSource, new_id
 from ottla.log.environment.storage import DirectoryLocked, Storage
 
-from ..consensus.voter_set import Endpoint, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterSet
 from ..peers.generation import FIRST_GENERATION, Generation
 from ..peers.levels import KNOWN
 
@@ -25,8 +25,8 @@ IDENTITY_LOST = "OTTLA-IDENTITY-LOST"
 IDENTITY_DAMAGED = "OTTLA-IDENTITY-DAMAGED"
 FORMAT_UNKNOWN = "OTTLA-FORMAT-UNKNOWN"
 
-_FILE = "identity.json"
-_TEMPORARY = "identity.json.tmp"
+_IDENTITY_FILE = "identity.json"
+_IDENTITY_TEMPORARY = "identity.json.tmp"
 _LOCK = "lock"
 
 
@@ -53,7 +53,7 @@ class Voter(msgspec.Struct, frozen=True, array_like=True):
         return f"{self.host}:{self.port}"
 
 
-class Identity(msgspec.Struct, frozen=True, kw_only=True):
+class DirectoryIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """The content of identity.json. Only the directory id is known until the cluster is formed."""
 
     format_version: int = 1  # the level for which the directory is sealed (seal.py)
@@ -72,27 +72,27 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
         return any(voter.directory_id == self.directory_id for voter in self.voters)
 
 
-class DataDirectory:
+class LockedDirectory:
     """A data directory that this process has locked."""
 
-    def __init__(self, path: Path, storage: Storage, identity: Identity) -> None:
+    def __init__(self, path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
         self.path = path
         self.storage = storage
         self.identity = identity
 
-    def save(self, identity: Identity) -> None:
+    def save(self, identity: DirectoryIdentity) -> None:
         """Replace the directory's identity, durably and atomically. Blocks. Raises OSError."""
         _write(self.path, self.storage, identity)
         self.identity = identity
 
 
 @contextlib.contextmanager
-def open_directory(path: Path, storage: Storage, chance: Chance) -> Iterator[DataDirectory]:
+def open_directory(path: Path, storage: Storage, chance: RandomSource) -> Iterator[LockedDirectory]:
     """Lock the directory while the context lasts, and format it if it is new. Blocks. Raises IdentityRefused."""
     storage.mkdir(path)
     storage.sync_directory(path.parent)
     with _locked(path, storage):
-        yield DataDirectory(path, storage, _read_or_format(path, storage, chance))
+        yield LockedDirectory(path, storage, _read_or_format(path, storage, chance))
 
 
 @contextlib.contextmanager
@@ -110,26 +110,26 @@ def _locked(path: Path, storage: Storage) -> Iterator[None]:
         lock.__exit__(None, None, None)
 
 
-def _read_or_format(path: Path, storage: Storage, chance: Chance) -> Identity:
-    if storage.exists(path / _FILE):
-        return _parse(path, storage.read_bytes(path / _FILE))
+def _read_or_format(path: Path, storage: Storage, chance: RandomSource) -> DirectoryIdentity:
+    if storage.exists(path / _IDENTITY_FILE):
+        return _parse(path, storage.read_bytes(path / _IDENTITY_FILE))
     if storage.exists(path / "wal") or storage.exists(path / "raft"):
         raise IdentityRefused(
             IDENTITY_LOST,
-            f"{path} has a log but no {_FILE}. Restore the file from a backup, or move the directory away "
+            f"{path} has a log but no {_IDENTITY_FILE}. Restore the file from a backup, or move the directory away "
             "and let the node start empty.",
         )
-    identity = Identity(directory_id=new_id(chance))
+    identity = DirectoryIdentity(directory_id=new_id(chance))
     _write(path, storage, identity)
     return identity
 
 
-def _parse(path: Path, data: bytes) -> Identity:
+def _parse(path: Path, data: bytes) -> DirectoryIdentity:
     try:
-        identity = msgspec.json.decode(data, type=Identity)
+        identity = msgspec.json.decode(data, type=DirectoryIdentity)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise IdentityRefused(
-            IDENTITY_DAMAGED, f"{path / _FILE} cannot be read ({error}). Restore it from a backup."
+            IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} cannot be read ({error}). Restore it from a backup."
         ) from error
     if not KNOWN.oldest <= identity.format_version <= KNOWN.newest:
         raise IdentityRefused(
@@ -140,26 +140,26 @@ def _parse(path: Path, data: bytes) -> Identity:
     complete = identity.node_id is not None and identity.cluster_id is not None and identity.voters
     if identity.state == "formed" and not complete:
         raise IdentityRefused(
-            IDENTITY_DAMAGED, f"{path / _FILE} has no node id, cluster id or voters. Restore it from a backup."
+            IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} has no node id, cluster id or voters. Restore it from a backup."
         )
     return identity
 
 
-def _write(path: Path, storage: Storage, identity: Identity) -> None:
-    storage.remove(path / _TEMPORARY)
-    file = storage.open(path / _TEMPORARY, create=True)
+def _write(path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
+    storage.remove(path / _IDENTITY_TEMPORARY)
+    file = storage.open(path / _IDENTITY_TEMPORARY, create=True)
     try:
         file.append(msgspec.json.format(msgspec.json.encode(identity)))
         file.sync()
     finally:
         file.close()
-    storage.replace(path / _TEMPORARY, path / _FILE)
+    storage.replace(path / _IDENTITY_TEMPORARY, path / _IDENTITY_FILE)
     storage.sync_directory(path)
 
 
 def founders_of(voters: Sequence[Voter]) -> VoterSet:
     """Return the first voters, by node id."""
-    return VoterSet({voter.position: Endpoint(voter.host, voter.port, voter.directory_id) for voter in voters})
+    return VoterSet({voter.position: VoterEndpoint(voter.host, voter.port, voter.directory_id) for voter in voters})
 
 
 def cluster_id_of(voters: Sequence[Voter], founded_level: int = 1) -> str:

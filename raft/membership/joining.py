@@ -16,7 +16,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 from ..peers.http_body import BodyTooLarge, read_body
 from ..peers.http_proof import PROOF_HEADER, prove, proves
@@ -48,7 +48,7 @@ class _Answer(msgspec.Struct, frozen=True):
     node_id: Annotated[int, msgspec.Meta(ge=1, le=2**31 - 1)]
 
 
-class JoinDesk:
+class JoinHandler:
     """Answers nodes that want to join. ``assign`` asks the quorum for a directory's node id.
 
     It is None until this node can ask the quorum. It raises JoinDelayed and JoinRefused.
@@ -91,7 +91,7 @@ async def join_cluster(
     urls: Sequence[str],
     *,
     secret: bytes | None,
-    chance: Chance,
+    chance: RandomSource,
     cluster_id: str,
     directory_id: str,
     report: Callable[[str], None],
@@ -118,7 +118,12 @@ async def join_cluster(
 
 
 async def _ask(
-    session: aiohttp.ClientSession, url: str, secret: bytes | None, chance: Chance, cluster_id: str, directory_id: str
+    session: aiohttp.ClientSession,
+    url: str,
+    secret: bytes | None,
+    chance: RandomSource,
+    cluster_id: str,
+    directory_id: str,
 ) -> int:
     nonce = chance.token_bytes(16).hex()
     body = msgspec.json.encode(_Ask(nonce, cluster_id, directory_id))

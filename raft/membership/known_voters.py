@@ -13,12 +13,12 @@ import msgspec
 
 from ottla.log.environment.storage import Storage
 
-from ..consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..peers.generation import FIRST_GENERATION, Generation
 
 log = logging.getLogger(__name__)
 
-_FILE, _TEMPORARY = "voters.json", "voters.json.tmp"
+_VOTERS_FILE, _VOTERS_TEMPORARY = "voters.json", "voters.json.tmp"
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -34,7 +34,7 @@ def read_known_voters(
     directory: Path, storage: Storage, generation: Generation = FIRST_GENERATION
 ) -> VoterRecord | None:
     """Return the voters that an earlier run has saved in this data directory, or None. Blocks."""
-    path = _home(directory, generation) / _FILE
+    path = _home(directory, generation) / _VOTERS_FILE
     if not storage.exists(path):
         return None
     try:
@@ -42,7 +42,7 @@ def read_known_voters(
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         log.warning("%s cannot be read, so this node asks the founders: %s", path, error)
         return None
-    voters = {number: Endpoint(host, port, directory_id) for number, host, port, directory_id in stored.voters}
+    voters = {number: VoterEndpoint(host, port, directory_id) for number, host, port, directory_id in stored.voters}
     return VoterRecord(stored.index, VoterSet(voters))
 
 
@@ -55,12 +55,12 @@ def save_known_voters(
         storage.mkdir(home, private=True)
         storage.sync_directory(directory)
     voters = tuple((number, each.host, each.port, each.directory_id) for number, each in known.voters.items())
-    storage.remove(home / _TEMPORARY)
-    file = storage.open(home / _TEMPORARY, create=True)
+    storage.remove(home / _VOTERS_TEMPORARY)
+    file = storage.open(home / _VOTERS_TEMPORARY, create=True)
     try:
         file.append(msgspec.json.format(msgspec.json.encode(_Stored(known.index, voters))))
         file.sync()
     finally:
         file.close()
-    storage.replace(home / _TEMPORARY, home / _FILE)
+    storage.replace(home / _VOTERS_TEMPORARY, home / _VOTERS_FILE)
     storage.sync_directory(home)

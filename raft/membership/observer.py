@@ -11,24 +11,24 @@ from collections.abc import Awaitable, Callable
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.wire.upgrade import accept_stream
 
 from ..consensus.applied_index import AppliedIndex
-from ..consensus.group_commit import RunBlocking
+from ..consensus.group_commit import RunSync
 from ..consensus.proposals import Proposal, QuorumUnavailable, failed
 from ..consensus.pysyncobj_core import APPLYING_S, regular_command
 from ..consensus.snapshot import SnapshotDamaged, SnapshotId, decode_snapshot
 from ..consensus.snapshot_keeper import StateHooks
 from ..consensus.snapshot_transfer import SnapshotFetcher, TransferFailed
-from ..consensus.voter_set import Endpoint, VoterHistory, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterHistory, VoterRecord, VoterSet
 from ..consensus.wal import EntryId
 from ..peers.handshake import MAX_FRAME_BYTES, HandshakeRefused, PeerIdentity, accept
 from ..peers.session import PeerSession
-from .committed_tail import TailAnswer, View
-from .place import Place
-from .tail_client import TailAsker, TailFailed
+from .committed_tail import LeaderAndTerm, TailResponse
+from .place import LogPosition
+from .tail_client import TailClient, TailFailed
 
 log = logging.getLogger(__name__)
 
@@ -63,14 +63,14 @@ class MetadataObserver:
         contacts: VoterRecord | None = None,
         session: PeerSession,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         secret: bytes | None,
         apply: Callable[[int, int, bytes], bytes],
         state: StateHooks,
         committed: Callable[[], int],
-        run_blocking: RunBlocking,
+        run_blocking: RunSync,
         on_fatal: Callable[[BaseException], None],
-        place: Place | None = None,
+        place: LogPosition | None = None,
         applied: AppliedIndex | None = None,
         find_voters: Callable[[], Awaitable[VoterRecord | None]] | None = None,
     ) -> None:
@@ -87,12 +87,12 @@ class MetadataObserver:
         self._committed = committed
         self._run_blocking = run_blocking
         self._on_fatal = on_fatal
-        self._asker = TailAsker(session, secret, local.cluster_id, chance)
+        self._asker = TailClient(session, secret, local.cluster_id, chance)
         self._fetcher = SnapshotFetcher(secret, local.cluster_id, chance)
         self._fetcher.session = session
         self._applied = applied or AppliedIndex()
         self._last = FIRST_ENTRY if place is None else place.entry
-        self._view = View(0, 0)
+        self._view = LeaderAndTerm(0, 0)
         self._commit_index = 0
         self._patience = _Patience()
         self._heard_at = clock.monotonic()
@@ -150,7 +150,7 @@ class MetadataObserver:
         self._silent += 1
         silence_s = self._clock.monotonic() - self._heard_at
         if self._view.leader_id != 0 and self._silent >= len(self._order) and silence_s > BEHIND_S:
-            self._view = View(0, self._view.term)
+            self._view = LeaderAndTerm(0, self._view.term)
             self._applied.changed(self._last.index)
 
     # Following one voter
@@ -166,7 +166,7 @@ class MetadataObserver:
             await self._take(answer)
             self._check_freshness(answer.view)
 
-    async def _take(self, answer: TailAnswer) -> None:
+    async def _take(self, answer: TailResponse) -> None:
         ends_at = self._clock.monotonic() + APPLYING_S
         for command, index, term in answer.entries:
             if index != self._last.index + 1:
@@ -214,7 +214,7 @@ class MetadataObserver:
         if self._history.newest.index >= self._contacts.index:
             self._contacts = self._history.newest
 
-    def _check_freshness(self, view: View) -> None:
+    def _check_freshness(self, view: LeaderAndTerm) -> None:
         led = view.leader_id != 0 and view.term >= self._view.term
         if self._patience.is_over(self._clock.monotonic(), self._last.index, self._committed(), led=led):
             raise TailFailed("it is behind the quorum, or knows no leader")
@@ -222,16 +222,16 @@ class MetadataObserver:
     # Interface of MetadataQuorum
 
     @property
-    def place(self) -> Place:
+    def place(self) -> LogPosition:
         """The last applied entry, and the voters in force there."""
-        return Place(self._last, self._history.newest)
+        return LogPosition(self._last, self._history.newest)
 
     @property
     def voters(self) -> VoterSet:
         """The newest voters that this node knows."""
         return self._contacts.voters
 
-    def address_of(self, node_id: int) -> Endpoint | None:
+    def address_of(self, node_id: int) -> VoterEndpoint | None:
         """Return where a voter is, as far as this node knows."""
         return self._contacts.voters.get(node_id)
 

@@ -6,7 +6,7 @@ from ..consensus.voter_set import VoterRecord
 from ..consensus.wal import EntryId
 
 
-class Place(NamedTuple):
+class LogPosition(NamedTuple):
     """An applied entry, and the voters in force there. An observer or voter can continue from it."""
 
     entry: EntryId

@@ -15,34 +15,34 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.storage import Storage
 
 from ..consensus.applied_index import AppliedIndex
 from ..consensus.engine import SafeSyncObj
-from ..consensus.group_commit import GroupCommit, RunBlocking
+from ..consensus.group_commit import GroupCommit, RunSync
 from ..consensus.open_proposals import PROPOSALS_MAX as PROPOSALS_MAX, OpenProposals
 from ..consensus.proposals import (
-    Outcome as Outcome,
     Proposal as Proposal,
+    ProposalStatus as ProposalStatus,
     QuorumSettings as QuorumSettings,
     QuorumUnavailable as QuorumUnavailable,
     failed,
 )
-from ..consensus.pysyncobj_core import Timing
-from ..consensus.snapshot_keeper import SnapshotKeeper, StateHooks
+from ..consensus.pysyncobj_core import ElectionTiming
+from ..consensus.snapshot_keeper import SnapshotManager, StateHooks
 from ..consensus.snapshot_transfer import SNAPSHOT_PATH
 from ..consensus.transport import RAFT_PATH, Connected, RaftTransport
-from ..consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WriteAheadLog
 from ..consensus.wal_format import MAX_COMMAND_BYTES
 from ..peers.copied_directories import Acknowledged
 from ..peers.handshake import PeerIdentity
 from ..peers.session import PeerSession, PeerTls
-from .committed_tail import TAIL_PATH, TailAnswer, View, answer_tail
-from .place import Place
-from .tail_server import TailDesk
+from .committed_tail import TAIL_PATH, LeaderAndTerm, TailResponse, answer_tail
+from .place import LogPosition
+from .tail_server import TailHandler
 
 log = logging.getLogger(__name__)
 
@@ -62,16 +62,16 @@ class MetadataQuorum:
         self,
         *,
         local: PeerIdentity,
-        voters: Mapping[int, Endpoint],
+        voters: Mapping[int, VoterEndpoint],
         directory: Path,
         storage: Storage,
         clock: Clock,
-        chance: Chance,
+        chance: RandomSource,
         secret: bytes | None,
         apply: Callable[[int, int, bytes], bytes],
         state: StateHooks | None = None,
         settings: QuorumSettings | None = None,
-        run_blocking: RunBlocking,
+        run_blocking: RunSync,
         on_fatal: Callable[[BaseException], None],
         cluster_level: Callable[[], int] = lambda: 1,
         tls: PeerTls | None = None,
@@ -104,7 +104,7 @@ class MetadataQuorum:
             self._has_forgotten,
         )
         self.on_went_back: Callable[[], None] = lambda: None  # called if this node lacks entries that it acknowledged
-        self._keeper = SnapshotKeeper(
+        self._keeper = SnapshotManager(
             cluster_id=local.cluster_id,
             founders=self._founders,
             addresses=self._transport.addresses,
@@ -125,10 +125,10 @@ class MetadataQuorum:
         self._applied = applied or AppliedIndex()
         self._seen: tuple[object, ...] = ()
         self._proposals = OpenProposals(self._wake, self._settings.propose_timeout_s)
-        self._left_at: Place | None = None
+        self._left_at: LogPosition | None = None
         self.newest_voters: VoterRecord | None = None  # in the log when this voter stopped, committed or not
         self._ended = False
-        self._tail = TailDesk(self._look_at_tail, secret, local.cluster_id)
+        self._tail = TailHandler(self._look_at_tail, secret, local.cluster_id)
         self.add_listener(self._tail.changed)
 
     # Start and stop
@@ -148,7 +148,7 @@ class MetadataQuorum:
             clock=self._clock,
             chance=self._chance,
             apply=self._apply,
-            timing=Timing(settings.heartbeat_s, settings.election_min_s, settings.election_max_s),
+            timing=ElectionTiming(settings.heartbeat_s, settings.election_min_s, settings.election_max_s),
             snapshot=snapshot,
             compaction=settings.compaction,
         )
@@ -174,14 +174,14 @@ class MetadataQuorum:
         await self._keeper.leave(went_back=went_back)
 
     @property
-    def place(self) -> Place:
+    def place(self) -> LogPosition:
         """The last applied entry, and the voters in force there. ``stop`` does not change it any more."""
         if self._left_at is not None:
             return self._left_at
         assert self._core is not None
         assert self._wal is not None
         index = self._core.applied_index
-        return Place(EntryId(index, self._wal.term_at(index)), self._core.voters_at(index))
+        return LogPosition(EntryId(index, self._wal.term_at(index)), self._core.voters_at(index))
 
     async def stop(self) -> None:
         """Stop this voter. A leader first tries for a short time to hand over. Open proposals become UNKNOWN."""
@@ -222,10 +222,10 @@ class MetadataQuorum:
         """Handle the route that observers follow."""
         return await self._tail.handle(request)
 
-    def _look_at_tail(self, after: EntryId) -> TailAnswer | None:
+    def _look_at_tail(self, after: EntryId) -> TailResponse | None:
         if self._core is None or self._wal is None or self._ended:
             return None
-        core, view = self._core, View(self.leader_id or 0, self.term)
+        core, view = self._core, LeaderAndTerm(self.leader_id or 0, self.term)
         return answer_tail(self._wal, core.applied_index, core.newest_snapshot, view, after)
 
     def _acknowledged_by(self, node_id: int) -> Acknowledged | None:
@@ -435,13 +435,13 @@ class MetadataQuorum:
             if known is None or known[:2] != endpoint[:2]:
                 self._transport.seen(node_id, endpoint.host, endpoint.port)
 
-    def address_of(self, node_id: int) -> Endpoint | None:
+    def address_of(self, node_id: int) -> VoterEndpoint | None:
         """Return where this node reaches another voter or learner. None: it does not try."""
         return self._transport.addresses.get(node_id)
 
     # Changing the voters
 
-    def teach(self, learners: Mapping[int, Endpoint]) -> None:
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """Send the log to these nodes as well, and to no other learners. Only a leader does so."""
         if self._core is not None and not self._ended:
             self._core.teach(learners)

@@ -2,14 +2,14 @@
 
 from collections.abc import Iterable
 
-from ..consensus.voter_set import VOTERS, Endpoint, VoterRecord, VoterSet
-from .committed_tail import Diverged, View
-from .place import Place
-from .tail_client import TailAsker, TailFailed
+from ..consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
+from .committed_tail import Diverged, LeaderAndTerm
+from .place import LogPosition
+from .tail_client import TailClient, TailFailed
 
 
 async def find_removal(
-    asker: TailAsker, endpoints: Iterable[Endpoint], place: Place, node_id: int
+    asker: TailClient, endpoints: Iterable[VoterEndpoint], place: LogPosition, node_id: int
 ) -> VoterRecord | None:
     """Return the newest voters if a later record than that of ``place`` has removed ``node_id``, otherwise None.
 
@@ -20,7 +20,7 @@ async def find_removal(
     newest = place.voters
     for endpoint in endpoints:
         try:
-            answer = await asker.ask(endpoint.url, place.entry, View(0, 0))
+            answer = await asker.ask(endpoint.url, place.entry, LeaderAndTerm(0, 0))
         except (TailFailed, Diverged):
             continue
         if answer.snapshot is not None:

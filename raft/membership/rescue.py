@@ -11,7 +11,7 @@ from ..consensus.pysyncobj_core import regular_command
 from ..consensus.recovery import open_log, takes_part
 from ..consensus.snapshot import SnapshotDamaged, SnapshotStore, encode_snapshot, snapshot_meta
 from ..consensus.snapshot_keeper import Captured
-from ..consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId
 from ..metadata.image import empty_image
 from ..metadata.image_codec import decode_image, encode_image
@@ -19,15 +19,15 @@ from ..metadata.recovered_image import recovered_image
 from ..metadata.state_machine import MetadataStateMachine
 from ..peers.generation import FIRST_GENERATION, Generation
 from .copies import read_copy
-from .generations import Recovered, follow
-from .identity import DataDirectory
+from .generations import RecoveredQuorum, follow
+from .identity import LockedDirectory
 
 INDEX_LEAP = 1_000_000
 """The lost voters may have committed entries that this node lacks. Indexes are also broker epochs."""
 TERM_LEAP = 1_000
 
 
-class Heir(Protocol):
+class RecoverableState(Protocol):
     """The state machine, as a recovery uses it."""
 
     def restore(self, state: bytes) -> None:
@@ -43,22 +43,22 @@ class Heir(Protocol):
         ...
 
 
-class MetadataHeir:
+class RecoverableMetadata:
     """The cluster's metadata."""
 
     def __init__(self, cluster_id: str, founded_level: int) -> None:
         self._machine = MetadataStateMachine(empty_image(cluster_id, founded_level))
 
     def restore(self, state: bytes) -> None:
-        """See Heir.restore."""
+        """See RecoverableState.restore."""
         self._machine.restore(decode_image(state))
 
     def apply(self, index: int, term: int, command: bytes) -> object:
-        """See Heir.apply."""
+        """See RecoverableState.apply."""
         return self._machine.apply(index, term, command)
 
     def renumbered(self, index: int) -> Captured:
-        """See Heir.renumbered."""
+        """See RecoverableState.renumbered."""
         image = recovered_image(self._machine.image, index)
         return Captured(image.feature_level, lambda: encode_image(image))
 
@@ -68,19 +68,21 @@ class _End(NamedTuple):
     term: int  # of the node, which may be later
 
 
-class Overtaken(Exception):
+class GenerationSuperseded(Exception):
     """The directory follows another generation already."""
 
 
-def begin_generation(directory: DataDirectory, old: Generation, endpoint: Endpoint, heir: Heir, tag: str) -> Recovered:
+def begin_generation(
+    directory: LockedDirectory, old: Generation, endpoint: VoterEndpoint, heir: RecoverableState, tag: str
+) -> RecoveredQuorum:
     """Make the node of this directory, at ``endpoint``, the only voter of the generation after ``old``.
 
-    Nothing else may use the directory's log meanwhile. ``tag`` is random. Blocks. Raises Overtaken, WalDamaged,
+    Nothing else may use the directory's log meanwhile. ``tag`` is random. Blocks. Raises GenerationSuperseded, WalDamaged,
     SnapshotDamaged and OSError; then nothing has changed.
     """
     storage, identity = directory.storage, directory.identity
     if identity.generation != old:
-        raise Overtaken(f"this node follows generation {identity.generation} of the quorum now")
+        raise GenerationSuperseded(f"this node follows generation {identity.generation} of the quorum now")
     assert identity.cluster_id is not None
     assert identity.node_id is not None
     _remove_unfinished(directory)
@@ -101,12 +103,12 @@ def begin_generation(directory: DataDirectory, old: Generation, endpoint: Endpoi
         wal.sync_file()
     finally:
         wal.close()
-    recovered = Recovered(generation, voters)
+    recovered = RecoveredQuorum(generation, voters)
     follow(directory, recovered)
     return recovered
 
 
-def _remove_unfinished(directory: DataDirectory) -> None:
+def _remove_unfinished(directory: LockedDirectory) -> None:
     """Remove what an interrupted recovery has left. Older generations stay, in case that a person needs them."""
     number = directory.identity.generation.number + 1
     for name in directory.storage.listdir(directory.path):
@@ -114,7 +116,7 @@ def _remove_unfinished(directory: DataDirectory) -> None:
             directory.storage.remove_tree(directory.path / name)
 
 
-def _inherit(directory: DataDirectory, name: str, heir: Heir) -> _End:
+def _inherit(directory: LockedDirectory, name: str, heir: RecoverableState) -> _End:
     """Bring the state of the heir to the end of what this node has. Returns that end."""
     storage, identity = directory.storage, directory.identity
     home = directory.path / identity.generation.directory

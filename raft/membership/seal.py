@@ -11,8 +11,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ..consensus.group_commit import RunBlocking
-from .identity import DataDirectory
+from ..consensus.group_commit import RunSync
+from .identity import LockedDirectory
 
 log = logging.getLogger(__name__)
 
@@ -20,7 +20,7 @@ RETRY_S = 5.0
 """Seconds between attempts while the disk is full."""
 
 
-class Seal:
+class DowngradeGuard:
     """Seals one data directory. Run ``run`` as a task.
 
     A node that ends before its directory is sealed applies the level again at its next start, and seals it then.
@@ -28,8 +28,8 @@ class Seal:
 
     def __init__(
         self,
-        directory: DataDirectory,
-        run_blocking: RunBlocking,
+        directory: LockedDirectory,
+        run_blocking: RunSync,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._directory = directory

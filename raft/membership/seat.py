@@ -22,10 +22,10 @@ from ottla.log.environment.clock import Clock
 from ..consensus.applied_index import AppliedIndex
 from ..consensus.proposals import Proposal, failed
 from ..consensus.snapshot import SnapshotDamaged
-from ..consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WalFull
 from ..consensus.wal_format import WalDamaged
-from .place import Place
+from .place import LogPosition
 from .quorum import MetadataQuorum
 
 if TYPE_CHECKING:
@@ -41,13 +41,13 @@ RETRY_S = 5.0
 """Pause after a failed attempt to take part, for example because the disk is full. The vote may be needed."""
 
 MakeVoter = Callable[[AppliedIndex], MetadataQuorum]
-MakeObserver = Callable[[AppliedIndex, Place | None, VoterRecord | None], "MetadataObserver"]
+MakeObserver = Callable[[AppliedIndex, LogPosition | None, VoterRecord | None], "MetadataObserver"]
 """Returns an observer that begins after a place, and asks these voters first."""
-FindRemoval = Callable[[Place], Awaitable[VoterRecord | None]]
+FindRemoval = Callable[[LogPosition], Awaitable[VoterRecord | None]]
 """See ``find_removal``."""
 
 
-class Seat:
+class QuorumRole:
     """The quorum as a node uses it. The methods are those of MetadataQuorum.
 
     ``votes`` says whether the node begins as a voter. ``changed`` is called with the voters at the last applied entry,
@@ -110,7 +110,7 @@ class Seat:
         return isinstance(self._now, MetadataQuorum)
 
     @property
-    def place(self) -> Place:
+    def place(self) -> LogPosition:
         """The last applied entry, and the voters in force there."""
         return self._now.place
 
@@ -234,7 +234,7 @@ class Seat:
             await self._continue_as_observer(voter.place, contacts)
         log.info("this node is an observer of the quorum now")
 
-    async def _continue_as_observer(self, place: Place, contacts: VoterRecord | None = None) -> None:
+    async def _continue_as_observer(self, place: LogPosition, contacts: VoterRecord | None = None) -> None:
         self._now = self._make_observer(self._applied, place, contacts)
         self._listen_to_voters()
         await self._now.start()
@@ -278,7 +278,7 @@ class Seat:
         now = self._now
         return await now.change_voters(wanted, timeout_s) if isinstance(now, MetadataQuorum) else failed("NOT_LEADER")
 
-    def teach(self, learners: Mapping[int, Endpoint]) -> None:
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """See MetadataQuorum.teach."""
         if isinstance(self._now, MetadataQuorum):
             self._now.teach(learners)
@@ -296,7 +296,7 @@ class Seat:
         if isinstance(self._now, MetadataQuorum):
             self._now.found(voters)
 
-    def address_of(self, node_id: int) -> Endpoint | None:
+    def address_of(self, node_id: int) -> VoterEndpoint | None:
         """See MetadataQuorum.address_of."""
         return self._now.address_of(node_id)
 

@@ -16,7 +16,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 from ..peers.generation import Generation
 from ..peers.http_body import BodyTooLarge, read_body
@@ -48,7 +48,7 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True):
     challenge: str
 
 
-class Begin(msgspec.Struct, frozen=True):
+class BeginRecovery(msgspec.Struct, frozen=True):
     """The wish to begin a new quorum. ``cluster_id`` is what the operator has typed."""
 
     challenge: _Text
@@ -57,10 +57,10 @@ class Begin(msgspec.Struct, frozen=True):
 
 class _Ask(msgspec.Struct, frozen=True):
     nonce: _Text
-    begin: Begin | None = None
+    begin: BeginRecovery | None = None
 
 
-class NoAnswer(Exception):
+class SurvivorUnreachable(Exception):
     """A node gave no usable answer. The message has the reason."""
 
 
@@ -85,7 +85,7 @@ def why_not_lost(own: Survivor, others: Sequence[Survivor]) -> str | None:
     return None
 
 
-class RecoveryDesk:
+class RecoveryHandler:
     """Answers questions about this node's metadata.
 
     ``look`` describes them, with a challenge. ``begin`` begins a new quorum, and describes that; it raises
@@ -93,9 +93,9 @@ class RecoveryDesk:
     """
 
     look: Callable[[str], Awaitable[Survivor]] | None = None
-    begin: Callable[[Begin], Awaitable[Survivor]] | None = None
+    begin: Callable[[BeginRecovery], Awaitable[Survivor]] | None = None
 
-    def __init__(self, secret: bytes | None, chance: Chance) -> None:
+    def __init__(self, secret: bytes | None, chance: RandomSource) -> None:
         self._secret = secret
         self._chance = chance
         self._challenge = ""  # made at the first question
@@ -121,7 +121,7 @@ class RecoveryDesk:
             return self._proved(409, ask, str(refused).encode())
         return self._proved(200, ask, msgspec.json.encode(found))
 
-    async def _begin(self, begin: Callable[[Begin], Awaitable[Survivor]], wish: Begin) -> Survivor:
+    async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], wish: BeginRecovery) -> Survivor:
         expected, self._challenge = self._challenge, ""
         if wish.challenge != expected:
             raise RecoveryRefused("somebody has tried this since you looked. Look again, and repeat it if needed")
@@ -133,9 +133,13 @@ class RecoveryDesk:
 
 
 async def ask_survivor(
-    session: aiohttp.ClientSession, url: str, secret: bytes | None, chance: Chance, begin: Begin | None = None
+    session: aiohttp.ClientSession,
+    url: str,
+    secret: bytes | None,
+    chance: RandomSource,
+    begin: BeginRecovery | None = None,
 ) -> Survivor:
-    """Return what a node has, and let it begin a new quorum before that if asked. Raises NoAnswer, RecoveryRefused."""
+    """Return what a node has, and let it begin a new quorum before that if asked. Raises SurvivorUnreachable, RecoveryRefused."""
     nonce = chance.token_bytes(16).hex()
     body = msgspec.json.encode(_Ask(nonce, begin))
     headers = {PROOF_HEADER: prove(secret, "recovery-request", body)}
@@ -145,16 +149,16 @@ async def ask_survivor(
             data = await read_body(response.content, BODY_BYTES_MAX)
             status, shown = response.status, response.headers.get(PROOF_HEADER, "")
     except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:
-        raise NoAnswer("no answer") from error
+        raise SurvivorUnreachable("no answer") from error
     if status == 403 or (
         status in (200, 409, 503) and not proves(shown, secret, "recovery-answer", nonce, status, data)
     ):
-        raise NoAnswer("it has another cluster secret, or none")
+        raise SurvivorUnreachable("it has another cluster secret, or none")
     if status == 409:
         raise RecoveryRefused(data.decode("utf-8", "replace")[:1000])
     if status != 200:
-        raise NoAnswer(data.decode("utf-8", "replace")[:300] if status == 503 else f"HTTP status {status}")
+        raise SurvivorUnreachable(data.decode("utf-8", "replace")[:300] if status == 503 else f"HTTP status {status}")
     try:
         return msgspec.json.decode(data, type=Survivor)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise NoAnswer("it did not answer like an Ottla node") from error
+        raise SurvivorUnreachable("it did not answer like an Ottla node") from error

@@ -3,14 +3,14 @@
 import aiohttp
 import msgspec
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 from ..consensus.wal import EntryId
 from ..consensus.wal_format import MAX_COMMAND_BYTES
 from ..peers.http_body import BodyTooLarge, read_body
 from ..peers.http_proof import NONCE_HEADER, PROOF_HEADER, prove, proves
 from ..peers.session import PeerSession
-from .committed_tail import DECODE, TAIL_BYTES, TAIL_PATH, Diverged, TailAnswer, View
+from .committed_tail import DECODE, TAIL_BYTES, TAIL_PATH, Diverged, LeaderAndTerm, TailResponse
 
 WAIT_MS = 500
 ANSWER_TIMEOUT_S = 1.5
@@ -22,16 +22,16 @@ class TailFailed(Exception):
     """This voter could not provide more entries. The message has the reason."""
 
 
-class TailAsker:
+class TailClient:
     """Asks voters for committed entries through ``session``, which stays the caller's."""
 
-    def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, chance: Chance) -> None:
+    def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, chance: RandomSource) -> None:
         self._session = session
         self._secret = secret
         self._cluster_id = cluster_id
         self._chance = chance
 
-    async def ask(self, url: str, after: EntryId, known: View) -> TailAnswer:
+    async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
         """Return the entries after ``after`` as soon as there are any, or an answer without entries after WAIT_MS.
 
         Raises TailFailed and Diverged.

@@ -10,7 +10,7 @@ from ..consensus.wal import EntryId
 from ..peers.handshake import WRONG_CLUSTER
 from ..peers.http_proof import NONCE_HEADER, PROOF_HEADER, TLS_HEADER, is_relayed, prove, proves
 from ..peers.proved import has_proved
-from .committed_tail import ENCODE, WAIT_MS_MAX, Diverged, TailAnswer, View
+from .committed_tail import ENCODE, WAIT_MS_MAX, Diverged, LeaderAndTerm, TailResponse
 
 _NUMBER = re.compile(r"[0-9]{1,18}", re.ASCII)
 _FIELDS = ("after", "term", "leader", "leader_term", "wait_ms")
@@ -18,14 +18,14 @@ WAITING_MAX = 2_000
 """Number of requests that may wait for news. Further ones are answered at once."""
 
 
-class TailDesk:
+class TailHandler:
     """Serves the committed Raft log to observers.
 
     ``look(after)`` returns the answer for the present state, or None before the log is open; it raises Diverged. Call
     ``changed`` whenever that answer may have changed.
     """
 
-    def __init__(self, look: Callable[[EntryId], TailAnswer | None], secret: bytes | None, cluster_id: str) -> None:
+    def __init__(self, look: Callable[[EntryId], TailResponse | None], secret: bytes | None, cluster_id: str) -> None:
         self._look = look
         self._secret = secret
         self._cluster_id = cluster_id
@@ -55,7 +55,9 @@ class TailDesk:
         has_proved()
         index, term, leader, leader_term, wait_ms = numbers
         try:
-            answer = await self._news(EntryId(index, term), View(leader, leader_term), min(wait_ms, WAIT_MS_MAX) / 1000)
+            answer = await self._news(
+                EntryId(index, term), LeaderAndTerm(leader, leader_term), min(wait_ms, WAIT_MS_MAX) / 1000
+            )
         except Diverged as diverged:
             return self._proved(409, nonce, str(diverged).encode())
         if answer is None:
@@ -66,7 +68,7 @@ class TailDesk:
         headers = {PROOF_HEADER: prove(self._secret, "tail-answer", nonce, status, body)}
         return web.Response(status=status, body=body, headers=headers, content_type="application/octet-stream")
 
-    async def _news(self, after: EntryId, known: View, wait_s: float) -> TailAnswer | None:
+    async def _news(self, after: EntryId, known: LeaderAndTerm, wait_s: float) -> TailResponse | None:
         """Return an answer as soon as there is news for an observer that knows this much, or after ``wait_s``."""
         self._waiting += 1
         try:
@@ -82,6 +84,6 @@ class TailDesk:
             self._waiting -= 1
 
 
-def _is_newer(view: View, known: View) -> bool:
+def _is_newer(view: LeaderAndTerm, known: LeaderAndTerm) -> bool:
     # A view of an older term is no news, because the observer knows more than this voter.
     return view.term >= known.term and view != known

@@ -19,8 +19,8 @@ from .commands import (
     ReplicasReturn,
     UnfenceBroker,
 )
-from .decision import Context, Decision, current_broker, moved, moved_each, refuse
-from .election import Brokers, Step, drained, elected, returned, taken_offline, without, without_unclean
+from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
+from .election import Brokers, ElectionResult, drained, elected, returned, taken_offline, without, without_unclean
 from .events import BrokerChanged, BrokerRegistered, Event, NodeIdGiven, PartitionChanged
 from .image import Broker, MetadataImage, Partition, Rules, Topic
 from .placement import why_together
@@ -32,7 +32,7 @@ DISK_EPOCHS_MAX = 16
 """Number of remembered epochs of runs in a row that were never unfenced. After more of them the disk is not trusted."""
 
 
-def assign_node_id(context: Context, body: AssignNodeId) -> Decision:
+def assign_node_id(context: DecisionContext, body: AssignNodeId) -> Decision:
     """Give a data directory its node id.
 
     Ids rise and are never reused, because stored data belongs to one directory.
@@ -52,7 +52,7 @@ def assign_node_id(context: Context, body: AssignNodeId) -> Decision:
 Registration = RegisterBroker | RegisterBroker2 | RegisterBroker3
 
 
-def register(context: Context, body: Registration) -> Decision:
+def register(context: DecisionContext, body: Registration) -> Decision:
     """Register a new run of a broker, which starts fenced.
 
     The old run is fenced in the same step, so the broker keeps no leadership. After an unclean stop it leaves every ISR
@@ -79,7 +79,7 @@ def register(context: Context, body: Registration) -> Decision:
     return Decision(events, Registered(broker.broker_epoch))
 
 
-def _why_not_there(context: Context, broker: Broker, brokers: Brokers) -> str | None:
+def _why_not_there(context: DecisionContext, broker: Broker, brokers: Brokers) -> str | None:
     """Return why a broker cannot be on its new machine, or None if no partition would have two replicas there."""
     for topic in context.replicas.topics_of(broker.broker_id):
         for number, partition in enumerate(topic.partitions):
@@ -89,7 +89,7 @@ def _why_not_there(context: Context, broker: Broker, brokers: Brokers) -> str | 
     return None
 
 
-def fence(context: Context, body: FenceBroker) -> Decision:
+def fence(context: DecisionContext, body: FenceBroker) -> Decision:
     """Fence a broker: remove it from every ISR and elect new leaders.
 
     It enters the ELR of a partition if the ISR is then below min.insync.replicas.
@@ -104,7 +104,7 @@ def fence(context: Context, body: FenceBroker) -> Decision:
     return Decision([BrokerChanged(broker), *changes], Done())
 
 
-def unfence(context: Context, body: UnfenceBroker) -> Decision:
+def unfence(context: DecisionContext, body: UnfenceBroker) -> Decision:
     """Unfence a broker. It becomes leader of partitions without one if it is eligible."""
     broker = current_broker(context.image, body.broker_id, body.broker_epoch)
     if isinstance(broker, Decision):
@@ -116,13 +116,13 @@ def unfence(context: Context, body: UnfenceBroker) -> Decision:
     broker = replace(broker, fenced=False)
     brokers = _with(context.image, broker)
 
-    def step(partition: Partition, rules: Rules) -> Step:
-        return elected(partition, brokers, rules) if partition.leader is None else Step(partition, None)
+    def step(partition: Partition, rules: Rules) -> ElectionResult:
+        return elected(partition, brokers, rules) if partition.leader is None else ElectionResult(partition, None)
 
     return Decision([BrokerChanged(broker), *moved(context, broker.broker_id, step)], Done())
 
 
-def drain(context: Context, body: DrainBroker) -> Decision:
+def drain(context: DecisionContext, body: DrainBroker) -> Decision:
     """Drain a broker that is about to stop: it keeps following, but leads only what no other broker can lead.
 
     It leaves every ISR that has enough members without it.
@@ -135,13 +135,13 @@ def drain(context: Context, body: DrainBroker) -> Decision:
     broker = replace(broker, draining=True)
     brokers = _with(context.image, broker)
 
-    def step(partition: Partition, rules: Rules) -> Step:
+    def step(partition: Partition, rules: Rules) -> ElectionResult:
         return drained(partition, broker.broker_id, brokers, rules)
 
     return Decision([BrokerChanged(broker), *moved(context, broker.broker_id, step)], Done())
 
 
-def replicas_offline(context: Context, body: ReplicasOffline) -> Decision:
+def replicas_offline(context: DecisionContext, body: ReplicasOffline) -> Decision:
     """Remove the broker from ISR and ELR of these partitions, and elect other leaders for them."""
     broker = current_broker(context.image, body.broker_id, body.broker_epoch)
     if isinstance(broker, Decision):
@@ -157,7 +157,7 @@ def replicas_offline(context: Context, body: ReplicasOffline) -> Decision:
     return Decision(events, Done())
 
 
-def replicas_return(context: Context, body: ReplicasReturn) -> Decision:
+def replicas_return(context: DecisionContext, body: ReplicasReturn) -> Decision:
     """Let the broker follow in these partitions again, if another replica leads."""
     broker = current_broker(context.image, body.broker_id, body.broker_epoch)
     if isinstance(broker, Decision):
@@ -229,7 +229,7 @@ def _stopped_uncleanly(old: Broker, body: Registration) -> bool:
     )
 
 
-def _leave(context: Context, broker_id: BrokerId, brokers: Brokers) -> list[Event]:
+def _leave(context: DecisionContext, broker_id: BrokerId, brokers: Brokers) -> list[Event]:
     return moved(context, broker_id, lambda partition, rules: without(partition, {broker_id}, brokers, rules))
 
 
@@ -245,7 +245,7 @@ class _Copy(NamedTuple):
     offline: bool
 
 
-def _come_back(context: Context, old: Broker, body: Registration, brokers: Brokers) -> list[Event]:
+def _come_back(context: DecisionContext, old: Broker, body: Registration, brokers: Brokers) -> list[Event]:
     other_disk = _stopped_uncleanly(old, replace(body, unclean=False))
     intact = set(body.intact) if isinstance(body, RegisterBroker2) else set()
     same_data = body.directory_id == old.directory_id and not _lost_everything(body)
@@ -255,14 +255,14 @@ def _come_back(context: Context, old: Broker, body: Registration, brokers: Broke
     def copy_of(key: TopicIdPartition) -> _Copy:
         return _Copy(key in intact, key in damaged, key in offline)
 
-    def step(copy: _Copy, partition: Partition, rules: Rules) -> Step:
+    def step(copy: _Copy, partition: Partition, rules: Rules) -> ElectionResult:
         unclean = other_disk or (body.unclean and not copy.intact) or body.broker_id in partition.offline
         if not unclean and not copy.damaged:
             return without(partition, {body.broker_id}, brokers, rules)
         keeps = same_data and not copy.damaged
         return without_unclean(partition, body.broker_id, brokers, rules, keeps_last_known=keeps)
 
-    def step_with_offline(copy: _Copy, partition: Partition, rules: Rules) -> Step:
+    def step_with_offline(copy: _Copy, partition: Partition, rules: Rules) -> ElectionResult:
         """Return the step for one partition, after updating whether the broker can serve its replica.
 
         A new run serves all replicas again, except those that it reports as offline.
@@ -272,7 +272,9 @@ def _come_back(context: Context, old: Broker, body: Registration, brokers: Broke
         unable = {*partition.offline, body.broker_id} if copy.offline else {*partition.offline} - {body.broker_id}
         marked = replace(partition, offline=tuple(member for member in partition.replicas if member in unable))
         state, elected_from = step(copy, marked, rules)
-        return Step(replace(state, partition_epoch=PartitionEpoch(partition.partition_epoch + 1)), elected_from)
+        return ElectionResult(
+            replace(state, partition_epoch=PartitionEpoch(partition.partition_epoch + 1)), elected_from
+        )
 
     trait = copy_of if intact or damaged or offline else None
     return moved_each(context, body.broker_id, _Copy(False, False, False), trait, step_with_offline)

@@ -2,11 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
+
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
-from .config_rules import CLUSTER_ONLY, Rule, why_illegal
+from .config_rules import CLUSTER_ONLY, ConfigRule, why_illegal
 from .config_tables import tables_at
 from .config_values import canonical, canonical_configs, elements
-from .decision import Context, Decision, ordered_topics, refuse
+from .decision import Decision, DecisionContext, ordered_topics, refuse
 from .election import settle
 from .events import ConfigsChanged, Event, PartitionChanged
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
@@ -20,7 +22,7 @@ class IllegalConfigs(ValueError):
     """These config changes are not allowed. The message has the reason."""
 
 
-def alter_configs(context: Context, body: AlterConfigs | AlterConfigs2) -> Decision:
+def alter_configs(context: DecisionContext, body: AlterConfigs | AlterConfigs2) -> Decision:
     """Apply all changes or none. A change of min.insync.replicas also changes which replicas are eligible (KIP-966)."""
     try:
         if body.topic_id is not None:
@@ -33,15 +35,15 @@ def alter_configs(context: Context, body: AlterConfigs | AlterConfigs2) -> Decis
 def altered(
     present: Mapping[str, str],
     changes: Sequence[ConfigChange],
-    rules: Mapping[str, Rule],
+    rules: Mapping[str, ConfigRule],
     what: str,
     *,
     replace: bool,
     level: int,
 ) -> dict[str, str]:
     """Return the configs after these changes, as a command of this level decides. Raises IllegalConfigs."""
-    configs = {} if replace else dict(present) if level < 3 else canonical_configs(present, rules)
-    changed = _changed if level < 3 else _changed_canonically
+    configs = {} if replace else dict(present) if level < CANONICAL_CONFIGS_LEVEL else canonical_configs(present, rules)
+    changed = _changed if level < CANONICAL_CONFIGS_LEVEL else _changed_canonically
     for change in changes:
         if change.key not in rules and change.key not in configs:
             reason = why_illegal({change.key: ""}, rules, what)
@@ -57,7 +59,7 @@ def altered(
     return configs
 
 
-def _changed(present: str | None, change: ConfigChange, rule: Rule, what: str) -> str | None:
+def _changed(present: str | None, change: ConfigChange, rule: ConfigRule, what: str) -> str | None:
     """Return the new value, or None to remove the config."""
     if change.op == "delete":
         return None
@@ -75,7 +77,7 @@ def _changed(present: str | None, change: ConfigChange, rule: Rule, what: str) -
     return ",".join(parts)
 
 
-def _changed_canonically(present: str | None, change: ConfigChange, rule: Rule, what: str) -> str | None:
+def _changed_canonically(present: str | None, change: ConfigChange, rule: ConfigRule, what: str) -> str | None:
     if change.op in ("append", "subtract") and rule.kind == "list":
         parts = elements(rule.default if present is None else present)
         named = dict.fromkeys(elements(change.value) or [""])

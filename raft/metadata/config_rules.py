@@ -9,20 +9,22 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
+
 INT_MAX = 2**31 - 1
 LONG_MAX = 2**63 - 1
 
 _INTEGER = re.compile(r"\A-?[0-9]{1,19}\Z")
 _RATIO = re.compile(r"\A(0(\.[0-9]{1,9})?|1(\.0{1,9})?)\Z")
 
-Kind = str
+ConfigKind = str
 """Type of a config as in Kafka's DescribeConfigs: ``int``, ``long``, ``double``, ``string`` or ``list``."""
 
 
-class Rule(NamedTuple):
+class ConfigRule(NamedTuple):
     """The values that one config accepts. ``default`` is the value if it is not set, in Kafka's spelling."""
 
-    kind: Kind
+    kind: ConfigKind
     default: str
     low: int = 0
     high: int = 0
@@ -43,17 +45,17 @@ class Rule(NamedTuple):
         return f"is {some} {', '.join(self.choices)}"
 
 
-def _int(default: int, low: int, says: str, high: int = INT_MAX) -> Rule:
-    return Rule("int", str(default), low, high, says=says)
+def _int(default: int, low: int, says: str, high: int = INT_MAX) -> ConfigRule:
+    return ConfigRule("int", str(default), low, high, says=says)
 
 
-def _long(default: int, low: int, says: str) -> Rule:
-    return Rule("long", str(default), low, LONG_MAX, says=says)
+def _long(default: int, low: int, says: str) -> ConfigRule:
+    return ConfigRule("long", str(default), low, LONG_MAX, says=says)
 
 
-def _choice(choices: str, says: str, kind: str = "string") -> Rule:
+def _choice(choices: str, says: str, kind: str = "string") -> ConfigRule:
     named = tuple(choices.split())
-    return Rule(kind, named[0], choices=named, says=says)
+    return ConfigRule(kind, named[0], choices=named, says=says)
 
 
 _DAY_MS = 24 * 3600 * 1000
@@ -61,7 +63,7 @@ _DAY_MS = 24 * 3600 * 1000
 MIN_INSYNC = "min.insync.replicas"
 UNCLEAN = "unclean.recovery"
 
-TOPIC_CONFIGS: Mapping[str, Rule] = {
+TOPIC_CONFIGS: Mapping[str, ConfigRule] = {
     "cleanup.policy": _choice(
         "delete compact", "delete what is old, keep only each key's newest record, or both", "list"
     ),
@@ -77,11 +79,13 @@ TOPIC_CONFIGS: Mapping[str, Rule] = {
     "message.timestamp.after.max.ms": _long(3_600_000, 0, "how far ahead of the leader's clock a record may be"),
     "message.timestamp.before.max.ms": _long(LONG_MAX, 0, "how far behind the leader's clock a record may be"),
     "message.timestamp.type": _choice("CreateTime LogAppendTime", "whose clock a record's timestamp is from"),
-    "min.cleanable.dirty.ratio": Rule("double", "0.5", says="how much of a log is not compacted yet when it is due"),
+    "min.cleanable.dirty.ratio": ConfigRule(
+        "double", "0.5", says="how much of a log is not compacted yet when it is due"
+    ),
     "min.compaction.lag.ms": _long(0, 0, "how long a record is safe from compaction"),
     MIN_INSYNC: _int(1, 1, "how many replicas in sync an acks=all record needs; unset: 2 where there are 3, else 1"),
-    "retention.bytes": Rule("long", "-1", -1, LONG_MAX, says="how much of a partition is kept; -1: all"),
-    "retention.ms": Rule("long", str(7 * _DAY_MS), -1, LONG_MAX, says="how long a record is kept; -1: for ever"),
+    "retention.bytes": ConfigRule("long", "-1", -1, LONG_MAX, says="how much of a partition is kept; -1: all"),
+    "retention.ms": ConfigRule("long", str(7 * _DAY_MS), -1, LONG_MAX, says="how long a record is kept; -1: for ever"),
     "segment.bytes": _int(1 << 30, 14, "the size at which a log takes its next file"),
     "segment.index.bytes": _int(10 << 20, 12, "the largest index of a file of a log"),
     "segment.jitter.ms": _long(0, 0, "how much earlier than segment.ms a file may end, at random"),
@@ -122,7 +126,7 @@ TOPIC_DEFAULTS: Mapping[str, str] = {
 CLUSTER_ONLY = frozenset({MIN_INSYNC, UNCLEAN, "log.flush"})
 """Settings that decide whether a record is safe. They must be the same on every broker."""
 
-BROKER_CONFIGS: Mapping[str, Rule] = {
+BROKER_CONFIGS: Mapping[str, ConfigRule] = {
     **{name: TOPIC_CONFIGS[topic_name] for name, topic_name in TOPIC_DEFAULTS.items()},
     "follower.replication.throttled.rate": _long(LONG_MAX, 1, "bytes a second a broker takes as a replica being added"),
     "leader.replication.throttled.rate": _long(LONG_MAX, 1, "bytes a second it gives to replicas being added"),
@@ -132,7 +136,7 @@ BROKER_CONFIGS: Mapping[str, Rule] = {
 _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitter.ms", "segment.ms"))
 
 
-def why_illegal(configs: Mapping[str, str], rules: Mapping[str, Rule], what: str, level: int = 1) -> str | None:
+def why_illegal(configs: Mapping[str, str], rules: Mapping[str, ConfigRule], what: str, level: int = 1) -> str | None:
     """Return why these configs of a ``what`` ("topic", "broker") are refused by a command of this level, or None."""
     for key, value in sorted(configs.items()):
         rule = rules.get(key)
@@ -144,7 +148,7 @@ def why_illegal(configs: Mapping[str, str], rules: Mapping[str, Rule], what: str
 
 
 def _why_disagree(configs: Mapping[str, str], level: int) -> str | None:
-    for low, high in _NOT_ABOVE if level < 3 else _NOT_ABOVE[:1]:  # Kafka accepts any jitter
+    for low, high in _NOT_ABOVE if level < CANONICAL_CONFIGS_LEVEL else _NOT_ABOVE[:1]:  # Kafka accepts any jitter
         if low in configs and int(configs[low]) > int(configs.get(high, TOPIC_CONFIGS[high].default)):
             return f"topic config {low} must not be above {high}"
     return None

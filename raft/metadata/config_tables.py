@@ -7,9 +7,11 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from .config_rules import BROKER_CONFIGS, INT_MAX, LONG_MAX, TOPIC_CONFIGS, TOPIC_DEFAULTS, Kind, Rule
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
+
+from .config_rules import BROKER_CONFIGS, INT_MAX, LONG_MAX, TOPIC_CONFIGS, TOPIC_DEFAULTS, ConfigKind, ConfigRule
 from .config_values import parsed_double
-from .queue_configs import RETENTION_GROUPS, GroupList
+from .queue_configs import RETENTION_GROUPS, GroupListConfig
 from .schema_configs import SCHEMA_CONFIGS
 
 _REPLICAS = re.compile(r"\A(\*|[0-9]{1,9}:[0-9]{1,9}( *, *[0-9]{1,9}:[0-9]{1,9})*)?\Z")
@@ -24,12 +26,12 @@ _RESTORED = re.compile(r"\A((restoring|restored):[0-9a-f-]{1,100})?\Z")
 class ConfigTables(NamedTuple):
     """The rules of all configs. ``defaults`` has the broker configs that are defaults of topic configs, by name."""
 
-    topic: Mapping[str, Rule]
-    broker: Mapping[str, Rule]
+    topic: Mapping[str, ConfigRule]
+    broker: Mapping[str, ConfigRule]
     defaults: Mapping[str, str]
 
 
-class Fixed(Rule):
+class FixedConfig(ConfigRule):
     """A config of Kafka that Ottla accepts only at its default, so that tools may spell the default out."""
 
     __slots__ = ()
@@ -39,7 +41,7 @@ class Fixed(Rule):
         return None if value == self.default else f"can only be {self.default}"
 
 
-class ReplicaList(Rule):
+class ReplicaList(ConfigRule):
     """Replicas of a topic, each as PARTITION:BROKER, or ``*`` for all."""
 
     __slots__ = ()
@@ -49,7 +51,7 @@ class ReplicaList(Rule):
         return None if _REPLICAS.match(value) else "is *, empty, or a list of PARTITION:BROKER with commas"
 
 
-class RestoredBackup(Rule):
+class RestoredBackup(ConfigRule):
     """The backup that is being restored into the topic, or was restored completely."""
 
     __slots__ = ()
@@ -59,11 +61,11 @@ class RestoredBackup(Rule):
         return None if _RESTORED.match(value) else "is empty, or restoring: or restored: with the name of a backup"
 
 
-def _fixed(kind: Kind, default: str) -> Rule:
-    return Fixed(kind, default, says="cannot be changed")
+def _fixed(kind: ConfigKind, default: str) -> ConfigRule:
+    return FixedConfig(kind, default, says="cannot be changed")
 
 
-_COMPRESSION = Rule(
+_COMPRESSION = ConfigRule(
     "string",
     "producer",
     choices=("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
@@ -96,20 +98,20 @@ _LEVEL_2 = ConfigTables(
             "",
             says="the backup that is being restored into the topic, which takes no other records",
         ),
-        RETENTION_GROUPS: GroupList(
+        RETENTION_GROUPS: GroupListConfig(
             "list", "", says="share groups; records are deleted when all have finished them, and not by age"
         ),
     },
     broker={
         **BROKER_CONFIGS,
         COMPRESSION_TYPE: _COMPRESSION,
-        "telemetry.clients": Rule(
+        "telemetry.clients": ConfigRule(
             "string", "off", choices=("off", "on"), says="whether nodes ask Kafka clients for their own metrics"
         ),
-        "quorum.voters": Rule(
+        "quorum.voters": ConfigRule(
             "string", "auto", choices=("auto", "1", "3", "5", "7"), says="how many nodes vote in the metadata quorum"
         ),
-        "quorum.replace.ms": Rule(
+        "quorum.replace.ms": ConfigRule(
             "long", "300000", 1000, LONG_MAX, says="how long a voter is silent until another node replaces it"
         ),
     },
@@ -117,7 +119,7 @@ _LEVEL_2 = ConfigTables(
 )
 
 
-class _Ratio(Rule):
+class _Ratio(ConfigRule):
     """A number from 0 to 1 in any notation."""
 
     __slots__ = ()
@@ -127,7 +129,7 @@ class _Ratio(Rule):
         return None if number is not None and 0 <= number <= 1 else "is a number from 0 to 1"
 
 
-class _Policies(Rule):
+class _Policies(ConfigRule):
     """A list of choices that may be empty."""
 
     __slots__ = ()
@@ -136,7 +138,7 @@ class _Policies(Rule):
         return super().why_illegal(value) if value else None
 
 
-class _GzipLevel(Rule):
+class _GzipLevel(ConfigRule):
     """A level of gzip, or -1 for its default."""
 
     __slots__ = ()
@@ -145,7 +147,7 @@ class _GzipLevel(Rule):
         return None if value != "0" and super().why_illegal(value) is None else "is a whole number from 1 to 9, or -1"
 
 
-class _SparseReplicaList(Rule):
+class _SparseReplicaList(ConfigRule):
     """A ``ReplicaList`` that may have empty elements, as in Kafka."""
 
     __slots__ = ()
@@ -156,16 +158,16 @@ class _SparseReplicaList(Rule):
         return None if is_legal else "is *, empty, or a list of PARTITION:BROKER with commas"
 
 
-def _changed(name: str, kind: type[Rule] = Rule, **fields: Any) -> dict[str, Rule]:
+def _changed(name: str, kind: type[ConfigRule] = ConfigRule, **fields: Any) -> dict[str, ConfigRule]:
     return {name: kind(**(_LEVEL_2.topic[name]._asdict() | fields))}
 
 
-def _switch(says: str) -> Rule:
-    return Rule("boolean", "false", choices=("false", "true"), says=says)
+def _switch(says: str) -> ConfigRule:
+    return ConfigRule("boolean", "false", choices=("false", "true"), says=says)
 
 
 _NO_TIERS = "no effect, as there is no remote storage"
-_TOPIC_3: Mapping[str, Rule] = {
+_TOPIC_3: Mapping[str, ConfigRule] = {
     **_LEVEL_2.topic,
     **_changed("cleanup.policy", _Policies, says="delete what is old, compact by key, both, or empty: keep all"),
     **_changed("follower.replication.throttled.replicas", _SparseReplicaList),
@@ -175,18 +177,18 @@ _TOPIC_3: Mapping[str, Rule] = {
     **_changed("retention.bytes", low=-LONG_MAX - 1),
     **_changed("segment.index.bytes", low=4),
     "compression.gzip.level": _GzipLevel("int", "-1", -1, 9, says="level at which brokers compress with gzip"),
-    "compression.lz4.level": Rule("int", "9", 1, 17, says="level at which brokers compress with lz4"),
-    "compression.zstd.level": Rule("int", "3", -131072, 22, says="level at which brokers compress with zstd"),
+    "compression.lz4.level": ConfigRule("int", "9", 1, 17, says="level at which brokers compress with lz4"),
+    "compression.zstd.level": ConfigRule("int", "3", -131072, 22, says="level at which brokers compress with zstd"),
     "errors.deadletterqueue.group.enable": _switch("no effect: every topic named dlq.* may take dead letters"),
     INTERNAL_SEGMENT_BYTES: _LEVEL_2.topic["segment.bytes"]._replace(says="replaces segment.bytes; for tests"),
-    "local.retention.bytes": Rule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
-    "local.retention.ms": Rule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
-    "max.decompressed.message.bytes": Rule(
+    "local.retention.bytes": ConfigRule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
+    "local.retention.ms": ConfigRule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
+    "max.decompressed.message.bytes": ConfigRule(
         "int", str(INT_MAX - 8), 1, INT_MAX - 8, says="the largest record in a compressed batch"
     ),
     "preallocate": _switch("no effect: segments grow as they are written"),
-    "remote.copy.lag.bytes": Rule("long", "-1", -1, LONG_MAX, says=_NO_TIERS),
-    "remote.copy.lag.ms": Rule("long", "0", -1, LONG_MAX, says=_NO_TIERS),
+    "remote.copy.lag.bytes": ConfigRule("long", "-1", -1, LONG_MAX, says=_NO_TIERS),
+    "remote.copy.lag.ms": ConfigRule("long", "0", -1, LONG_MAX, says=_NO_TIERS),
     "remote.log.copy.disable": _switch(_NO_TIERS),
     "remote.log.delete.on.disable": _switch(_NO_TIERS),
 }
@@ -214,4 +216,4 @@ NEWEST_TABLES = _LEVEL_3
 
 def tables_at(level: int) -> ConfigTables:
     """Return the tables by which a cluster at this level decides."""
-    return _LEVEL_1 if level < 2 else _LEVEL_2 if level < 3 else _LEVEL_3
+    return _LEVEL_1 if level < CONFIG_TABLES_LEVEL else _LEVEL_2 if level < CANONICAL_CONFIGS_LEVEL else _LEVEL_3

@@ -8,23 +8,23 @@ import re
 from collections.abc import Mapping
 from decimal import Decimal
 
-from .config_rules import Rule
+from .config_rules import ConfigRule
 
 _BLANKS = "".join(map(chr, range(0x21)))
 """What Java's ``String.trim`` removes."""
 _BOOLEANS = ("true", "false")
-_INTEGER = re.compile(r"[+-]?[0-9]+")
+_ANY_INTEGER = re.compile(r"[+-]?[0-9]+")
 _DIGITS_MAX = 19
 _DECIMAL = re.compile(r"([+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[fFdD]?")
 _HEXADECIMAL = re.compile(r"([+-]?0[xX](?:[0-9a-fA-F]+(?:\.[0-9a-fA-F]*)?|\.[0-9a-fA-F]+)[pP][+-]?[0-9]{1,9})[fFdD]?")
 
 
-def canonical_configs(configs: Mapping[str, str], rules: Mapping[str, Rule]) -> dict[str, str]:
+def canonical_configs(configs: Mapping[str, str], rules: Mapping[str, ConfigRule]) -> dict[str, str]:
     """Return configs with canonical values. Those without a rule stay as they are."""
     return {name: canonical(rules[name], value) if name in rules else value for name, value in configs.items()}
 
 
-def canonical(rule: Rule, value: str) -> str:
+def canonical(rule: ConfigRule, value: str) -> str:
     """Return the canonical form of a value. One that cannot be parsed is only trimmed, and its rule refuses it."""
     text = value.strip(_BLANKS)
     if rule.kind in ("int", "long"):
@@ -61,7 +61,7 @@ def parsed_double(text: str) -> float | None:
 
 def _integer(text: str) -> str:
     digits = text.lstrip("+-").lstrip("0") or "0"
-    if not _INTEGER.fullmatch(text) or len(digits) > _DIGITS_MAX:
+    if not _ANY_INTEGER.fullmatch(text) or len(digits) > _DIGITS_MAX:
         return text
     return f"-{digits}" if text[0] == "-" and digits != "0" else digits
 

@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition
 
 from .commands import Requester
-from .election import Source, Step
+from .election import ElectedFrom, ElectionResult
 from .events import Event, PartitionChanged
 from .image import Broker, MetadataImage, Partition, Rules, Topic
 from .replica_index import ReplicaIndex
-from .results import Refused, Result
+from .results import CommandResult, Refused
 
 TraitT = TypeVar("TraitT")
 
-_Change = tuple[Partition | None, Source | None]
+_Change = tuple[Partition | None, ElectedFrom | None]
 """A partition's next state, or None if it does not change, and the group of its new leader."""
 
 
@@ -26,11 +26,11 @@ class Decision(NamedTuple):
     """The outcome of a command. Nothing has changed until its events are replayed."""
 
     events: Sequence[Event]
-    result: Result
+    result: CommandResult
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class DecisionContext:
     """The data that a decision may use besides the command's body."""
 
     image: MetadataImage
@@ -59,7 +59,9 @@ def ordered_topics(image: MetadataImage) -> Iterable[Topic]:
     return (image.topics[name] for name in sorted(image.topics))
 
 
-def moved(context: Context, broker_id: BrokerId, step: Callable[[Partition, Rules], Step]) -> list[Event]:
+def moved(
+    context: DecisionContext, broker_id: BrokerId, step: Callable[[Partition, Rules], ElectionResult]
+) -> list[Event]:
     """Apply ``step(partition, rules)`` to every partition with a replica on this broker.
 
     Returns the changes as events.
@@ -68,11 +70,11 @@ def moved(context: Context, broker_id: BrokerId, step: Callable[[Partition, Rule
 
 
 def moved_each(
-    context: Context,
+    context: DecisionContext,
     broker_id: BrokerId,
     usual: TraitT,
     trait: Callable[[TopicIdPartition], TraitT] | None,
-    step: Callable[[TraitT, Partition, Rules], Step],
+    step: Callable[[TraitT, Partition, Rules], ElectionResult],
 ) -> list[Event]:
     """Do the same as ``moved``, for a step that also depends on a trait of the partition's id.
 
@@ -108,9 +110,9 @@ def moved_each(
 def _change(
     steps: dict[Partition, _Change],
     partition: Partition,
-    context: Context,
+    context: DecisionContext,
     topic: Topic,
-    step: Callable[[Partition, Rules], Step],
+    step: Callable[[Partition, Rules], ElectionResult],
 ) -> _Change:
     """Take a step once for all partitions that differ only in their epochs, to which it can only add."""
     alike = replace(partition, leader_epoch=LeaderEpoch(0), partition_epoch=PartitionEpoch(0))

@@ -10,22 +10,22 @@ from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from .image import Broker, Partition, Rules
 
 Brokers = Mapping[BrokerId, Broker]
-Source = Literal["isr", "elr", "last_known_leader", "unclean"]
+ElectedFrom = Literal["isr", "elr", "last_known_leader", "unclean"]
 
 
-class Step(NamedTuple):
+class ElectionResult(NamedTuple):
     """A partition's next state. ``elected_from`` is the group of the new leader; None if there is no new one."""
 
     state: Partition
-    elected_from: Source | None
+    elected_from: ElectedFrom | None
 
 
 class _Choice(NamedTuple):
     leader: BrokerId | None
-    source: Source
+    source: ElectedFrom
 
 
-def without(partition: Partition, leaving: Collection[BrokerId], brokers: Brokers, rules: Rules) -> Step:
+def without(partition: Partition, leaving: Collection[BrokerId], brokers: Brokers, rules: Rules) -> ElectionResult:
     """Remove brokers that stop or fall behind, but keep their data, from the ISR.
 
     If the ISR is then below its minimum size, the removed replicas have all committed records, so they enter the ELR.
@@ -37,7 +37,7 @@ def without(partition: Partition, leaving: Collection[BrokerId], brokers: Broker
 
 def without_unclean(
     partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules, *, keeps_last_known: bool
-) -> Step:
+) -> ElectionResult:
     """Remove a broker from ISR and ELR after an unclean stop, because it may lack committed records.
 
     If both are empty then, it may still lead as the last known leader. But if its data is from another disk or was
@@ -49,10 +49,10 @@ def without_unclean(
     if keeps_last_known or step.state.last_known_leader != broker:
         return step
     epoch = PartitionEpoch(partition.partition_epoch + 1)
-    return Step(replace(step.state, last_known_leader=None, partition_epoch=epoch), step.elected_from)
+    return ElectionResult(replace(step.state, last_known_leader=None, partition_epoch=epoch), step.elected_from)
 
 
-def taken_offline(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules) -> Step:
+def taken_offline(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules) -> ElectionResult:
     """Remove a running broker that cannot serve its replica any more, because of disk errors or damaged data.
 
     It may have lost unsynced records, so it leaves ISR and ELR. It is not elected until it starts again.
@@ -76,7 +76,7 @@ def returned(partition: Partition, broker: BrokerId) -> Partition:
     )
 
 
-def drained(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules) -> Step:
+def drained(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rules) -> ElectionResult:
     """Move the leadership away from a broker that is draining in ``brokers``.
 
     It leaves the ISR if enough members remain for min.insync.replicas.
@@ -86,13 +86,13 @@ def drained(partition: Partition, broker: BrokerId, brokers: Brokers, rules: Rul
     return settle(partition, rest if spared else partition.isr, partition.elr, brokers, rules)
 
 
-def with_isr(partition: Partition, isr: Collection[BrokerId], brokers: Brokers, rules: Rules) -> Step:
+def with_isr(partition: Partition, isr: Collection[BrokerId], brokers: Brokers, rules: Rules) -> ElectionResult:
     """Set the ISR that the leader asks for. Members that it leaves out are treated as in ``without``."""
     left = [member for member in partition.isr if member not in isr]
     return settle(partition, isr, [*partition.elr, *left], brokers, rules)
 
 
-def elected(partition: Partition, brokers: Brokers, rules: Rules) -> Step:
+def elected(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult:
     """Elect a leader, after a broker has come back, if any replica is eligible."""
     return settle(partition, partition.isr, partition.elr, brokers, rules)
 
@@ -103,7 +103,7 @@ def prefers_another(partition: Partition, willing: Collection[BrokerId]) -> bool
     return partition.leader not in (None, first) and first in willing and first in partition.isr
 
 
-def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> Step | None:
+def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> ElectionResult | None:
     """Elect the preferred leader.
 
     Returns None if it already leads or may not: not in sync, not willing, or no leader yet.
@@ -115,7 +115,7 @@ def preferred(partition: Partition, brokers: Brokers, rules: Rules) -> Step | No
     )
 
 
-def unclean(partition: Partition, brokers: Brokers, rules: Rules, wanted: BrokerId | None) -> Step | None:
+def unclean(partition: Partition, brokers: Brokers, rules: Rules, wanted: BrokerId | None) -> ElectionResult | None:
     """Elect a leader that may lack committed records, because an operator asked for it.
 
     That is ``wanted``, or the last known leader, or the first live replica. Returns None if there is a leader, or if
@@ -129,7 +129,7 @@ def unclean(partition: Partition, brokers: Brokers, rules: Rules, wanted: Broker
     if not live:
         return None
     step = settle(replace(partition, leader=live[0]), live[:1], (), brokers, rules, before=partition)
-    return Step(step.state, "unclean")
+    return ElectionResult(step.state, "unclean")
 
 
 def settle(
@@ -140,7 +140,7 @@ def settle(
     rules: Rules,
     *,
     before: Partition | None = None,
-) -> Step:
+) -> ElectionResult:
     """Return the partition with this ISR and ELR: with a leader, in normal form, and with higher epochs if it changed.
 
     ``before`` is the previous state, if ``old`` already has some of the changes.
@@ -168,11 +168,11 @@ def settle(
     source = choice.source if changed and choice.leader is not None else None
     # the election may have completed the reassignment, because a single leader may be all that is required
     if _is_reassigned(new, new.isr, rules):
-        return Step(settle(new, new.isr, new.elr, brokers, rules, before=before).state, source)
+        return ElectionResult(settle(new, new.isr, new.elr, brokers, rules, before=before).state, source)
     if new == before:
-        return Step(before, None)
+        return ElectionResult(before, None)
     new = replace(new, partition_epoch=PartitionEpoch(before.partition_epoch + 1))
-    return Step(new, source)
+    return ElectionResult(new, source)
 
 
 def _is_reassigned(partition: Partition, isr: Collection[BrokerId], rules: Rules) -> bool:

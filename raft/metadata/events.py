@@ -7,7 +7,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 
-from .election import Source
+from .election import ElectedFrom
 from .image import Broker, Partition, Topic
 from .security.events import QuotasChanged, SecurityEvent
 
@@ -71,7 +71,7 @@ class PartitionChanged(msgspec.Struct, frozen=True, tag="PartitionChanged/1", gc
     topic_id: TopicId
     partition: int
     state: Partition
-    elected_from: Source | None
+    elected_from: ElectedFrom | None
 
 
 class ProducerIdsAllocated(msgspec.Struct, frozen=True, tag="ProducerIdsAllocated/1"):

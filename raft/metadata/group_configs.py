@@ -5,12 +5,13 @@ Messages are results and so part of the replicated state.
 
 from collections.abc import Mapping, Sequence
 
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
 from ottla.protocol.share_starts import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
 from .config_decisions import IllegalConfigs, altered
-from .config_rules import Rule
-from .decision import Context, Decision, refuse
+from .config_rules import ConfigRule
+from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
 from .levels import level_of
 from .results import Done
@@ -24,7 +25,7 @@ _HOUR_MS = 3_600_000
 _PROTOCOLS = ("consumer", "share", "streams")
 
 
-class _DeadLetterTopic(Rule):
+class _DeadLetterTopic(ConfigRule):
     """A rule for the name of a topic with dead letters, which may be empty."""
 
     __slots__ = ()
@@ -35,7 +36,7 @@ class _DeadLetterTopic(Rule):
         return f"is the name of a topic that begins with {DEAD_LETTERS_PREFIX}, or empty"
 
 
-class _Start(Rule):
+class _Start(ConfigRule):
     """A rule for where a share group begins to read a topic."""
 
     __slots__ = ()
@@ -44,7 +45,7 @@ class _Start(Rule):
         return None if is_start(value) else f"is {START_SHOWN}"
 
 
-class _Topics(Rule):
+class _Topics(ConfigRule):
     """A rule for names of topics, separated by commas."""
 
     __slots__ = ()
@@ -55,16 +56,16 @@ class _Topics(Rule):
         return "is a list of topics, separated by commas"
 
 
-def _times(default: int, low: int, says: str, high: int = _HOUR_MS) -> Rule:
-    return Rule("int", str(default), low, high, says=says)
+def _times(default: int, low: int, says: str, high: int = _HOUR_MS) -> ConfigRule:
+    return ConfigRule("int", str(default), low, high, says=says)
 
 
-def _choice(choices: str, says: str, kind: str = "string") -> Rule:
+def _choice(choices: str, says: str, kind: str = "string") -> ConfigRule:
     named = tuple(choices.split())
-    return Rule(kind, named[0], choices=named, says=says)
+    return ConfigRule(kind, named[0], choices=named, says=says)
 
 
-GROUP_CONFIGS: Mapping[str, Rule] = {
+GROUP_CONFIGS: Mapping[str, ConfigRule] = {
     "consumer.heartbeat.interval.ms": _times(1_000, 100, "time between heartbeats with the consumer protocol"),
     "consumer.session.timeout.ms": _times(45_000, 1_000, "a silent member of the consumer protocol is excluded"),
     "errors.deadletterqueue.copy.record.enable": _choice(
@@ -74,12 +75,14 @@ GROUP_CONFIGS: Mapping[str, Rule] = {
         "string", "", says="where records go that no worker could process; empty: nowhere"
     ),
     "share.auto.offset.reset": _Start("string", "latest", says="where a share group begins to read a topic"),
-    "share.delivery.count.limit": Rule("int", "5", 1, 1_000, says="how often a record is handed out until it is dead"),
+    "share.delivery.count.limit": ConfigRule(
+        "int", "5", 1, 1_000, says="how often a record is handed out until it is dead"
+    ),
     "share.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats of members of a share group"),
     "share.isolation.level": _choice(
         "read_committed read_uncommitted", "whether records of open and aborted transactions are handed out"
     ),
-    "share.partition.max.record.locks": Rule(
+    "share.partition.max.record.locks": ConfigRule(
         "int", "2000", 1, 10_000, says="records of one partition that the group's workers can have at a time"
     ),
     "share.paused.topics": _Topics("list", "", says="topics of which no records are handed out at the moment"),
@@ -97,25 +100,25 @@ GROUP_CONFIGS: Mapping[str, Rule] = {
     "share.session.timeout.ms": _times(45_000, 1_000, "a silent member of a share group is excluded"),
     "streams.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats with the streams protocol"),
     "streams.initial.rebalance.delay.ms": _times(3_000, 0, "how long the first member waits for others"),
-    "streams.num.standby.replicas": Rule("int", "0", 0, 2, says="copies of each task that has state"),
+    "streams.num.standby.replicas": ConfigRule("int", "0", 0, 2, says="copies of each task that has state"),
     "streams.session.timeout.ms": _times(45_000, 1_000, "a silent member of the streams protocol is excluded"),
 }
 """The configs of level 2."""
 
 _AT_ONCE = "no effect: the coordinator computes each assignment at once"
-NEWEST_GROUP_CONFIGS: Mapping[str, Rule] = {
+NEWEST_GROUP_CONFIGS: Mapping[str, ConfigRule] = {
     **GROUP_CONFIGS,
     **{f"{name}.assignment.interval.ms": _times(0, 0, _AT_ONCE) for name in _PROTOCOLS},
     **{f"{name}.assignor.offload.enable": _choice("false true", _AT_ONCE, "boolean") for name in _PROTOCOLS},
 }
 
 
-def group_configs_at(level: int) -> Mapping[str, Rule]:
+def group_configs_at(level: int) -> Mapping[str, ConfigRule]:
     """Return the rules by which a cluster at this level decides."""
-    return GROUP_CONFIGS if level < 3 else NEWEST_GROUP_CONFIGS
+    return GROUP_CONFIGS if level < CANONICAL_CONFIGS_LEVEL else NEWEST_GROUP_CONFIGS
 
 
-def alter_group_configs(context: Context, body: AlterGroupConfigs) -> Decision:
+def alter_group_configs(context: DecisionContext, body: AlterGroupConfigs) -> Decision:
     """Apply all changes or none. The group need not exist."""
     present = context.image.group_configs
     if body.group_id not in present and len(present) >= GROUPS_MAX:

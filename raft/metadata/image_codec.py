@@ -27,7 +27,7 @@ from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 
 from .image import Broker, MetadataImage, ResultWindow, Topic
 from .levels import NEWEST
-from .security.quotas import Entity, restored_quotas, stored_quotas
+from .security.quotas import QuotaEntity, restored_quotas, stored_quotas
 from .security.state import NO_SECURITY, StoredSecurity, restored, stored
 
 TOPICS_PER_PIECE = 500
@@ -64,7 +64,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     open_level: int = 1
     group_configs: list[tuple[str, dict[str, str]]] = []
     security: StoredSecurity | None = None
-    quotas: list[tuple[Entity, list[tuple[str, float]]]] = []
+    quotas: list[tuple[QuotaEntity, list[tuple[str, float]]]] = []
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)

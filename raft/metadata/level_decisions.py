@@ -5,13 +5,13 @@ from collections.abc import Iterable
 from ottla.log.model import BrokerId
 
 from .commands import OpenLevel, RetireNode, SetLevel
-from .decision import Context, Decision, refuse
+from .decision import Decision, DecisionContext, refuse
 from .events import BrokerRetired, LevelOpened, LevelSet
 from .image import MetadataImage
 from .results import Done
 
 
-def set_level(context: Context, body: SetLevel) -> Decision:
+def set_level(context: DecisionContext, body: SetLevel) -> Decision:
     """Raise the cluster's level by one, and retire the nodes that never come back.
 
     The controller proposes this only when all other members know the level.
@@ -27,7 +27,7 @@ def set_level(context: Context, body: SetLevel) -> Decision:
     return Decision([LevelSet(body.level), *(_retired(image, broker) for broker in retired)], Done())
 
 
-def open_level(context: Context, body: OpenLevel) -> Decision:
+def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
     """Note that all members are sealed. From now on commands of this level are proposed, whoever is silent."""
     image = context.image
     if body.level != image.feature_level:
@@ -35,7 +35,7 @@ def open_level(context: Context, body: OpenLevel) -> Decision:
     return Decision([] if image.open_level == body.level else [LevelOpened(body.level)], Done())
 
 
-def retire_node(context: Context, body: RetireNode) -> Decision:
+def retire_node(context: DecisionContext, body: RetireNode) -> Decision:
     """Remove a node that has no replicas from the metadata. Its data directory cannot register again."""
     image = context.image
     if body.broker_id not in image.brokers:

@@ -5,14 +5,14 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerId, PartitionEpoch
 
 from .commands import AlterPartition
-from .decision import Context, Decision, refuse
+from .decision import Decision, DecisionContext, refuse
 from .election import with_isr
 from .events import PartitionChanged
 from .image import MetadataImage, Partition
 from .results import PartitionAltered
 
 
-def alter_partition(context: Context, body: AlterPartition) -> Decision:
+def alter_partition(context: DecisionContext, body: AlterPartition) -> Decision:
     """Set the new ISR if the requester is still the leader, its epochs are current, and every member is eligible."""
     image = context.image
     topic = image.topic_by_id(body.topic_id)
@@ -33,7 +33,7 @@ def alter_partition(context: Context, body: AlterPartition) -> Decision:
     return Decision([change], PartitionAltered(body.topic_id, body.partition, state))
 
 
-def _not_its_leader(context: Context, partition: Partition, body: AlterPartition) -> Decision | None:
+def _not_its_leader(context: DecisionContext, partition: Partition, body: AlterPartition) -> Decision | None:
     if body.leader_epoch < partition.leader_epoch:
         return refuse("FENCED_LEADER_EPOCH", f"the leader epoch is {partition.leader_epoch}, not {body.leader_epoch}")
     if body.leader_epoch > partition.leader_epoch:

@@ -1,12 +1,12 @@
 """The config of topics that names the groups which must have finished a record before it is deleted."""
 
-from .config_rules import Rule
+from .config_rules import ConfigRule
 
 RETENTION_GROUPS = "retention.groups"
 GROUPS_MAX = 20
 
 
-class GroupList(Rule):
+class GroupListConfig(ConfigRule):
     """Names of groups, separated by commas."""
 
     __slots__ = ()

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerId, TopicId
 
 from .commands import MAX_REPLICAS, AlterPartitionReassignments, ElectLeaders, SetDrained
-from .decision import Context, Decision, moved, refuse
-from .election import Step, preferred, settle, unclean
+from .decision import Decision, DecisionContext, moved, refuse
+from .election import ElectionResult, preferred, settle, unclean
 from .events import BrokerChanged, Event, PartitionChanged
 from .image import ANY_REPLICA, Broker, MetadataImage, Partition, Rules, Topic
 from .placement import why_together
@@ -27,11 +27,11 @@ class _Refused(NamedTuple):
     message: str
 
 
-_Decide = Callable[[Topic, Partition], Step | _Refused]
+_Decide = Callable[[Topic, Partition], ElectionResult | _Refused]
 _Place = tuple[TopicId, int]
 
 
-def alter_reassignments(context: Context, body: AlterPartitionReassignments) -> Decision:
+def alter_reassignments(context: DecisionContext, body: AlterPartitionReassignments) -> Decision:
     """Move each partition, or cancel its move. A refusal of one does not affect the others."""
     targets = {(change.topic_id, change.partition): change.replicas for change in body.changes}
 
@@ -41,7 +41,7 @@ def alter_reassignments(context: Context, body: AlterPartitionReassignments) -> 
     return _each(context.image, [(change.topic_id, change.partition) for change in body.changes], decide)
 
 
-def elect_leaders(context: Context, body: ElectLeaders) -> Decision:
+def elect_leaders(context: DecisionContext, body: ElectLeaders) -> Decision:
     """Elect the preferred leader of each partition, or any live replica in an unclean election."""
 
     def decide(_: _Place) -> _Decide:
@@ -50,7 +50,7 @@ def elect_leaders(context: Context, body: ElectLeaders) -> Decision:
     return _each(context.image, [(election.topic_id, election.partition) for election in body.elections], decide)
 
 
-def set_drained(context: Context, body: SetDrained) -> Decision:
+def set_drained(context: DecisionContext, body: SetDrained) -> Decision:
     """Set whether a broker is drained.
 
     A drained broker follows and stays in sync, but leads only what no other broker can. When that ends, it may be
@@ -65,10 +65,10 @@ def set_drained(context: Context, body: SetDrained) -> Decision:
     return Decision([BrokerChanged(broker), *_handed_over(context, broker)], Done())
 
 
-def _handed_over(context: Context, broker: Broker) -> list[Event]:
+def _handed_over(context: DecisionContext, broker: Broker) -> list[Event]:
     brokers = {**context.image.brokers, broker.broker_id: broker}
 
-    def step(partition: Partition, rules: Rules) -> Step:
+    def step(partition: Partition, rules: Rules) -> ElectionResult:
         return settle(partition, partition.isr, partition.elr, brokers, rules)
 
     return moved(context, broker.broker_id, step)
@@ -90,7 +90,7 @@ def _each(image: MetadataImage, places: Iterable[_Place], decide: Callable[[_Pla
     return Decision(events, PartitionsChanged(len(events), tuple(failed)))
 
 
-def _one(image: MetadataImage, place: _Place, decide: Callable[[_Place], _Decide]) -> Step | _Refused:
+def _one(image: MetadataImage, place: _Place, decide: Callable[[_Place], _Decide]) -> ElectionResult | _Refused:
     topic, partition = image.topic_by_id(place[0]), image.partition(*place)
     if topic is None:
         return _Refused("UNKNOWN_TOPIC_ID", "there is no topic with this id")
@@ -99,7 +99,7 @@ def _one(image: MetadataImage, place: _Place, decide: Callable[[_Place], _Decide
     return decide(place)(topic, partition)
 
 
-def _elected(image: MetadataImage, topic: Topic, partition: Partition, body: ElectLeaders) -> Step | _Refused:
+def _elected(image: MetadataImage, topic: Topic, partition: Partition, body: ElectLeaders) -> ElectionResult | _Refused:
     if body.unclean:
         step = unclean(partition, image.brokers, image.rules(topic, partition), body.leader)
         if step is None and partition.leader is not None:
@@ -116,7 +116,7 @@ def _elected(image: MetadataImage, topic: Topic, partition: Partition, body: Ele
 
 def _reassigned(
     image: MetadataImage, topic: Topic, partition: Partition, target: tuple[BrokerId, ...] | None
-) -> Step | _Refused:
+) -> ElectionResult | _Refused:
     if target is None:
         if not partition.reassigning:
             return _Refused("NO_REASSIGNMENT_IN_PROGRESS", "nothing moves there")

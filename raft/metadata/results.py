@@ -118,7 +118,7 @@ class Refused(msgspec.Struct, frozen=True, tag="Refused"):
     message: str
 
 
-Result = (
+CommandResult = (
     Done
     | Registered
     | NodeIdAssigned
@@ -134,14 +134,14 @@ Result = (
 )
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
+_decoder: msgspec.msgpack.Decoder[CommandResult] = msgspec.msgpack.Decoder(CommandResult)
 
 
-def encode_result(result: Result) -> bytes:
+def encode_result(result: CommandResult) -> bytes:
     """Return the result as the quorum returns and stores it."""
     return _encoder.encode(result)
 
 
-def decode_result(data: bytes) -> Result:
+def decode_result(data: bytes) -> CommandResult:
     """Return the decoded result. Raises msgspec.DecodeError, or its subclass ValidationError, if it is invalid."""
     return _decoder.decode(data)

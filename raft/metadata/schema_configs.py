@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from .config_rules import Rule
+from .config_rules import ConfigRule
 
 _PACKAGE = "io.confluent.kafka.serializers.subject."
 BY_TOPIC = f"{_PACKAGE}TopicNameStrategy"
@@ -10,16 +10,16 @@ BY_RECORD = f"{_PACKAGE}RecordNameStrategy"
 BY_BOTH = f"{_PACKAGE}TopicRecordNameStrategy"
 
 
-def _rules(what: str) -> dict[str, Rule]:
+def _rules(what: str) -> dict[str, ConfigRule]:
     strategies = (BY_TOPIC, BY_RECORD, BY_BOTH)
     return {
-        f"confluent.{what}.schema.validation": Rule(
+        f"confluent.{what}.schema.validation": ConfigRule(
             "boolean", "false", choices=("true", "false"), says=f"refuse records whose {what} has no registered schema"
         ),
-        f"confluent.{what}.subject.name.strategy": Rule(
+        f"confluent.{what}.subject.name.strategy": ConfigRule(
             "string", BY_TOPIC, choices=strategies, says=f"how the subject with the schemas of {what}s is named"
         ),
     }
 
 
-SCHEMA_CONFIGS: Mapping[str, Rule] = {**_rules("key"), **_rules("value")}
+SCHEMA_CONFIGS: Mapping[str, ConfigRule] = {**_rules("key"), **_rules("value")}

@@ -39,7 +39,7 @@ from .commands import (
     decode_command,
 )
 from .config_decisions import alter_configs
-from .decision import Context, Decision, current_broker, refuse
+from .decision import Decision, DecisionContext, current_broker, refuse
 from .digests import ImageDigest, is_due
 from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .group_configs import alter_group_configs
@@ -73,7 +73,7 @@ def decide(image: MetadataImage, index: int, command: Command, replicas: Replica
     window is refused as STALE, and one of another broker epoch as STALE_BROKER_EPOCH.
     """
     requester = command.requester
-    context = Context(image, index, requester, ReplicaIndex(image.topics) if replicas is None else replicas)
+    context = DecisionContext(image, index, requester, ReplicaIndex(image.topics) if replicas is None else replicas)
     if requester is None:
         return _decide_change(context, command)
     answered = _answered(image, requester)
@@ -86,7 +86,7 @@ def decide(image: MetadataImage, index: int, command: Command, replicas: Replica
     return Decision([*decision.events, recorded], decision.result)
 
 
-def _decide_change(context: Context, command: Command) -> Decision:
+def _decide_change(context: DecisionContext, command: Command) -> Decision:
     """Decide a command, or return the first result if a client repeats its change.
 
     The client may use another broker, which cannot know that this is a retry; the change id shows it (RIFL).
@@ -176,7 +176,7 @@ def _answered(image: MetadataImage, requester: Requester) -> Decision | None:
     return None
 
 
-def _decide_body(context: Context, command: Command) -> Decision:
+def _decide_body(context: DecisionContext, command: Command) -> Decision:
     if isinstance(command.body, SecurityCommand):
         return decide_security(context, command.body, command.proposed_at_ms)
     match command.body:
@@ -222,7 +222,7 @@ def _decide_body(context: Context, command: Command) -> Decision:
             return retire_node(context, body)
 
 
-def _allocate(context: Context, body: AllocateProducerIds) -> Decision:
+def _allocate(context: DecisionContext, body: AllocateProducerIds) -> Decision:
     start = context.image.next_producer_id
     if not 1 <= body.count <= MAX_PRODUCER_ID_BLOCK or start + body.count > MAX_PRODUCER_ID:
         return refuse("INVALID_REQUEST", f"a block has 1 to {MAX_PRODUCER_ID_BLOCK} producer ids, not {body.count}")

@@ -15,7 +15,7 @@ from .commands import (
 from .config_rules import TOPIC_CONFIGS, why_illegal
 from .config_tables import tables_at
 from .config_values import canonical_configs
-from .decision import Context, Decision, refuse
+from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .image import MetadataImage, Partition, Topic
 from .placement import count_machines, load_of, place, why_together
@@ -34,7 +34,7 @@ from .topic_rules import (
 _Replicas = tuple[tuple[BrokerId, ...], ...]
 
 
-def create_topic(context: Context, body: CreateTopic) -> Decision:
+def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     """Create a topic.
 
     This checks name, configs and size, places the replicas (or uses the given ones), and sets the leaders.
@@ -58,14 +58,14 @@ def create_topic(context: Context, body: CreateTopic) -> Decision:
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 
 
-def delete_topic(context: Context, body: DeleteTopic) -> Decision:
+def delete_topic(context: DecisionContext, body: DeleteTopic) -> Decision:
     """Delete a topic. Its name may then be used with another topic id."""
     if body.topic_id not in context.image.topic_names:
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
     return Decision([TopicDeleted(body.topic_id)], Done())
 
 
-def create_partitions(context: Context, body: CreatePartitions) -> Decision:
+def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decision:
     """Add partitions after the last one, with as many replicas as the others have."""
     image = context.image
     topic = image.topic_by_id(body.topic_id)
@@ -88,7 +88,7 @@ def create_partitions(context: Context, body: CreatePartitions) -> Decision:
     return Decision([PartitionsAdded(topic.topic_id, added)], PartitionCreation(topic.topic_id, body.new_count))
 
 
-def _placed_more(context: Context, topic: Topic, body: CreatePartitions) -> _Replicas:
+def _placed_more(context: DecisionContext, topic: Topic, body: CreatePartitions) -> _Replicas:
     present = len(topic.partitions)
     return tuple(
         place(
@@ -131,7 +131,7 @@ def _again(image: MetadataImage, body: CreateTopic) -> Decision:
     return Decision((), _creation(topic, created=True))
 
 
-def _placed(context: Context, body: CreateTopic) -> _Replicas | Decision:
+def _placed(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:
     image = context.image
     registered, machines = len(image.brokers), count_machines(image.brokers)
     count = DEFAULT_PARTITIONS if body.partition_count is None else body.partition_count
@@ -152,7 +152,7 @@ def _placed(context: Context, body: CreateTopic) -> _Replicas | Decision:
     return tuple(place(image.brokers, count, factor, body.placement_seed, topic=load_of(()), cluster=load))
 
 
-def _assigned(context: Context, body: CreateTopic) -> _Replicas | Decision:
+def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:
     assignments = body.assignments or ()
     if body.partition_count not in (None, len(assignments)):
         return refuse("INVALID_REQUEST", "partition count and assignments disagree; give one of them")

@@ -26,7 +26,7 @@ class _Run:
     has_twin: bool = False
 
 
-class Twins:
+class DuplicateNodeDetector:
     """Finds two processes that run as one node. Times are monotonic seconds, given by the caller.
 
     A process that ends never speaks again. So if one speaks before and after another one, both run.

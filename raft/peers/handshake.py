@@ -14,7 +14,7 @@ The proof covers the identities, not the data sent afterwards; protecting that n
 certificate as its side sees it, so nobody can relay a handshake from one TLS connection to another. Without a secret
 (None) proofs are empty, and both sides must be without one.
 
-The classes ``Introduction`` and ``Acceptance`` only process bytes; ``introduce`` and ``accept`` run them over a
+The classes ``ClientHandshake`` and ``ServerHandshake`` only process bytes; ``introduce`` and ``accept`` run them over a
 WebSocket.
 """
 
@@ -26,15 +26,15 @@ from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 
 from .copied_directories import Acknowledged
 from .generation import why_strangers
-from .levels import FIRST, KNOWN, Levels
+from .levels import FIRST, KNOWN, SupportedLevels
 from .proved import has_proved
 from .secrets import accepted
 
-Purpose: TypeAlias = Literal["raft", "control", "replica", "transaction", "client"]
+StreamPurpose: TypeAlias = Literal["raft", "control", "replica", "transaction", "client"]
 """The purposes of streams. The first release does not know the last two, so they are used from level 2 on."""
 
 WRONG_SECRET = "OTTLA-WRONG-SECRET"
@@ -102,11 +102,11 @@ class PeerIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 class _Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True):
     version: int
-    purpose: Purpose
+    purpose: StreamPurpose
     identity: PeerIdentity
     secured: bool
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
-    levels: Levels = FIRST  # the first release does not send this field, and ignores it
+    levels: SupportedLevels = FIRST  # the first release does not send this field, and ignores it
     certificate: bytes = b""  # SHA-256 of the server's certificate as this side sees it; b"" without TLS
     acknowledged: Acknowledged | None = None  # by the other side, to this leader of the quorum
 
@@ -168,9 +168,9 @@ def _check_proof(secret: bytes | None, role: bytes, introducer: bytes, acceptor:
 
 def _make_hello(
     local: PeerIdentity,
-    purpose: Purpose,
+    purpose: StreamPurpose,
     secret: bytes | None,
-    chance: Chance,
+    chance: RandomSource,
     certificate: bytes,
     acknowledged: Acknowledged | None = None,
 ) -> bytes:
@@ -189,7 +189,7 @@ def _make_hello(
 
 
 def _check_hello(
-    hello: _Hello, local: PeerIdentity, purpose: Purpose | None, secret: bytes | None, certificate: bytes
+    hello: _Hello, local: PeerIdentity, purpose: StreamPurpose | None, secret: bytes | None, certificate: bytes
 ) -> None:
     if hello.version != VERSION:
         raise HandshakeRefused(
@@ -243,7 +243,7 @@ def _check_levels(hello: _Hello, cluster_level: int) -> None:
         raise HandshakeRefused(WRONG_LEVEL, f"node {hello.identity.node_id} cannot take part: {why}.")
 
 
-class Acceptance:
+class ServerHandshake:
     """The accepting side of a handshake, one per connection.
 
     ``purpose`` None accepts any stream. ``directories`` has the accepted nodes with their data directories;
@@ -256,9 +256,9 @@ class Acceptance:
         self,
         local: PeerIdentity,
         secret: bytes | None,
-        chance: Chance,
+        chance: RandomSource,
         *,
-        purpose: Purpose | None = None,
+        purpose: StreamPurpose | None = None,
         directories: Mapping[int, str] | None = None,
         admits_others: bool = False,
         retired: Container[str] = (),
@@ -276,7 +276,7 @@ class Acceptance:
         self._admits_others = admits_others
         self._theirs = self._mine = b""
         self.peer: PeerIdentity | None = None  # proved only once ``proof`` has returned
-        self.purpose: Purpose | None = None
+        self.purpose: StreamPurpose | None = None
         self.acknowledged: Acknowledged | None = None
 
     def hello(self, data: bytes) -> bytes:
@@ -289,7 +289,7 @@ class Acceptance:
         self._theirs, self._mine = data, self._hello(hello.purpose)
         return _ENCODE(_Answer(self._mine, _prove(self._secret, b"acceptor", self._theirs, self._mine)))
 
-    def _hello(self, purpose: Purpose) -> bytes:
+    def _hello(self, purpose: StreamPurpose) -> bytes:
         return _make_hello(self._local, purpose, self._secret, self._chance, self._certificate)
 
     def proof(self, data: bytes) -> bytes:
@@ -299,7 +299,7 @@ class Acceptance:
         return _ENCODE(_Welcome())
 
 
-class Introduction:
+class ClientHandshake:
     """The connecting side of a handshake, one per connection.
 
     ``expected`` is the node id that the peer must have, and ``directories`` has the data directory of each node. A peer
@@ -310,9 +310,9 @@ class Introduction:
     def __init__(
         self,
         local: PeerIdentity,
-        purpose: Purpose,
+        purpose: StreamPurpose,
         secret: bytes | None,
-        chance: Chance,
+        chance: RandomSource,
         *,
         expected: int | None = None,
         directories: Mapping[int, str] | None = None,
@@ -323,7 +323,7 @@ class Introduction:
         self._certificate = certificate
         self._local = local
         self._cluster_level = cluster_level
-        self._purpose: Purpose = purpose
+        self._purpose: StreamPurpose = purpose
         self._secret = secret
         self._expected = expected
         self._directories = directories
@@ -360,10 +360,10 @@ async def accept(
     ws: WebSocket,
     local: PeerIdentity,
     secret: bytes | None,
-    chance: Chance,
+    chance: RandomSource,
     timeout_s: float = 10,
     *,
-    purpose: Purpose | None = None,
+    purpose: StreamPurpose | None = None,
     directories: Mapping[int, str] | None = None,
     admits_others: bool = False,
     retired: Container[str] = (),
@@ -376,7 +376,7 @@ async def accept(
     ``admit`` is called when the peer has proved its Hello, and may still refuse it.
     Raises HandshakeRefused, after sending the refusal and closing the connection.
     """
-    core = Acceptance(
+    core = ServerHandshake(
         local,
         secret,
         chance,
@@ -400,9 +400,9 @@ async def accept(
 async def introduce(
     ws: WebSocket,
     local: PeerIdentity,
-    purpose: Purpose,
+    purpose: StreamPurpose,
     secret: bytes | None,
-    chance: Chance,
+    chance: RandomSource,
     timeout_s: float = 10,
     *,
     expected: int | None = None,
@@ -415,7 +415,7 @@ async def introduce(
 
     Raises HandshakeRefused, after closing the connection.
     """
-    core = Introduction(
+    core = ClientHandshake(
         local,
         purpose,
         secret,

@@ -6,7 +6,7 @@ A level is what all members of a cluster understand. This release knows all leve
 from typing import NamedTuple
 
 
-class Levels(NamedTuple):
+class SupportedLevels(NamedTuple):
     """The lowest and the highest level that a release knows."""
 
     oldest: int = 1
@@ -30,7 +30,7 @@ class Levels(NamedTuple):
         return None
 
 
-FIRST = Levels()
+FIRST = SupportedLevels()
 """The levels of the first release, which does not tell them."""
-KNOWN = Levels(1, 3)
+KNOWN = SupportedLevels(1, 3)
 """The levels of this release."""

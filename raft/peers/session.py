@@ -56,9 +56,9 @@ class PeerSession:
         self._tls = tls
         self._plain_until_s: dict[str, float] = {}  # by HOST:PORT
 
-    def get(self, url: str, **options: Any) -> "Asked":
+    def get(self, url: str, **options: Any) -> "PeerRequest":
         """Send a GET request. Await the result, or use it as a context manager, as with aiohttp."""
-        return Asked(self._send(url, options))
+        return PeerRequest(self._send(url, options))
 
     async def tls_problem(self, host: str, port: int) -> str:
         """Return why a node does not answer TLS, or "" if it does."""
@@ -107,7 +107,7 @@ def _demands_tls(response: aiohttp.ClientResponse) -> bool:
     return response.status == 403 and TLS_REQUIRED in response.headers.get("Ottla-Problem", "")
 
 
-class Asked:
+class PeerRequest:
     """A request that is sent when it is awaited, or entered as a context."""
 
     def __init__(self, sending: Coroutine[Any, Any, aiohttp.ClientResponse]) -> None:

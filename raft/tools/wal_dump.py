@@ -8,14 +8,14 @@ import msgspec
 
 from ottla.log.environment.storage import Storage
 
-from ..consensus.wal_format import Append, HardState, Record, Reset, Start, Truncate, WalDamaged, decode_file
+from ..consensus.wal_format import Append, FileStart, HardState, Reset, Truncate, WalDamaged, WalRecord, decode_file
 from ..metadata.commands import decode_command
 from ..metadata.security.hidden import HIDDEN, may_have_secrets, without_secrets
 
-Row = dict[str, Any]
+WalDumpRow = dict[str, Any]
 
 
-def dump_wal(storage: Storage, path: Path) -> Iterator[Row]:
+def dump_wal(storage: Storage, path: Path) -> Iterator[WalDumpRow]:
     """Yield a row for each record, in order. The first damaged place is a row with ``problem``, and the last row.
 
     Raises OSError.
@@ -27,7 +27,7 @@ def dump_wal(storage: Storage, path: Path) -> Iterator[Row]:
         yield {"problem": str(error)}
 
 
-def _row(record: Record) -> Row:
+def _row(record: WalRecord) -> WalDumpRow:
     match record:
         case Append(index=index, term=term, command=command):
             return {"record": "append", "index": index, "term": term, "command": _command(command)}
@@ -35,7 +35,7 @@ def _row(record: Record) -> Row:
             return {"record": "truncate", "index": index}
         case HardState(term=term, voted_for=voted_for):
             return {"record": "vote", "term": term, "votedFor": voted_for}
-        case Start(index=index, term=term):
+        case FileStart(index=index, term=term):
             return {"record": "start", "index": index, "term": term}
         case Reset(index=index, term=term):
             return {"record": "reset", "index": index, "term": term}

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from ..model import READS_OLD, Break, Direction, check_deadline
-from .types import Field, Type
+from .types import AvroField, Type
 
 _WIDER = {
     "long": ("int",),
@@ -16,7 +16,7 @@ _WIDER = {
 _OTHER_FIELD = "Add a field with another name, and keep this one."
 
 
-def breaks(reader: Type, writer: Type, direction: Direction = READS_OLD) -> list[Break]:
+def type_breaks(reader: Type, writer: Type, direction: Direction = READS_OLD) -> list[Break]:
     """Return all differences because of which ``reader`` could not read what ``writer`` wrote."""
     return list(_Comparison(direction).find(reader, writer, reader.full_name))
 
@@ -87,7 +87,7 @@ class _Comparison:
             return Break(place, f"has no {missing} any more", "Keep the symbols, or give the enum a default.")
         return Break(place, f"has {missing} now, which older programs do not know", "First give the enum a default.")
 
-    def _field(self, field: Field, writer: Type, place: str) -> Iterator[Break]:
+    def _field(self, field: AvroField, writer: Type, place: str) -> Iterator[Break]:
         names = (field.name, *field.aliases)
         written = next((each for name in names for each in writer.fields if each.name == name), None)
         if written is not None:

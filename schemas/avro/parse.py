@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ..model import SchemaInvalid, check_deadline
-from .types import NAMED, PRIMITIVES, Field, Type
+from ..model import InvalidSchema, check_deadline
+from .types import NAMED, PRIMITIVES, AvroField, Type
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z", re.ASCII)
 _STRING_OR_COMMENT = re.compile(r'"(?:\\.|[^"\\])*+"?|//[^\r\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
@@ -19,7 +19,7 @@ _RANGES = {"int": 1 << 31, "long": 1 << 63}
 
 
 def parse(text: str, references: Iterable[str] = (), *, strict: bool = True) -> Type:
-    """Return the type that a text describes. The texts in ``references`` define further names. Raises SchemaInvalid.
+    """Return the type that a text describes. The texts in ``references`` define further names. Raises InvalidSchema.
 
     Without ``strict``, names and defaults may break today's rules, as in schemas that older libraries wrote.
     """
@@ -35,7 +35,7 @@ def parse_all(text: str, references: Iterable[str], *, strict: bool = True) -> t
         defined = frozenset(reader.known)
         return reader.read(_json(text), ""), defined
     except RecursionError:
-        raise SchemaInvalid("the schema is nested too deeply") from None
+        raise InvalidSchema("the schema is nested too deeply") from None
 
 
 def _without_comment(found: re.Match[str]) -> str:
@@ -53,7 +53,7 @@ def _json(text: str) -> Any:
     except ValueError as error:
         if _NAME.match(text.strip()) and text.strip() in PRIMITIVES:
             return text.strip()  # Java's parser takes the bare name of a primitive type
-        raise SchemaInvalid(f"it is no JSON: {error}") from None
+        raise InvalidSchema(f"it is no JSON: {error}") from None
 
 
 class _Reader:
@@ -70,10 +70,10 @@ class _Reader:
         if isinstance(found, list):
             return self._union(found, namespace)
         if not isinstance(found, dict) or "type" not in found:
-            raise SchemaInvalid(f"{_short(found)} is no type: it has no attribute type")
+            raise InvalidSchema(f"{_short(found)} is no type: it has no attribute type")
         kind = found["type"]
         if not isinstance(kind, str):
-            raise SchemaInvalid(f"the attribute type of {_short(found)} is no text")
+            raise InvalidSchema(f"the attribute type of {_short(found)} is no text")
         more = {name: value for name, value in found.items() if name not in _OF_TYPES}
         if kind in PRIMITIVES:
             return Type(kind, more=more)
@@ -82,7 +82,7 @@ class _Reader:
         if kind in ("array", "map"):
             part = "items" if kind == "array" else "values"
             if part not in found:
-                raise SchemaInvalid(f"the {kind} {_short(found)} has no {part}")
+                raise InvalidSchema(f"the {kind} {_short(found)} has no {part}")
             return Type(kind, inner=[self.read(found[part], namespace)], more=more)
         return self._named(kind, namespace)
 
@@ -92,32 +92,32 @@ class _Reader:
         for full_name in (name,) if "." in name else (f"{namespace}.{name}" if namespace else name, name):
             if full_name in self.known:
                 return self.known[full_name]
-        raise SchemaInvalid(f"the type {name[:100]!r} is not defined")
+        raise InvalidSchema(f"the type {name[:100]!r} is not defined")
 
     def _union(self, branches: list[Any], namespace: str) -> Type:
         types = [self.read(branch, namespace) for branch in branches]
         names = [each.full_name for each in types]
         if any(each.kind == "union" for each in types):
-            raise SchemaInvalid("a union is directly within another one")
+            raise InvalidSchema("a union is directly within another one")
         if twice := next((name for name in names if names.count(name) > 1), None):
-            raise SchemaInvalid(f"a union has {twice} two times")
+            raise InvalidSchema(f"a union has {twice} two times")
         return Type("union", inner=types)
 
     def _definition(self, kind: str, found: Mapping[str, Any], namespace: str, more: dict[str, Any]) -> Type:
         space, _, name = _text(found, "name", f"the {kind} {_short(found)}").rpartition(".")
         space = space or ("" if "namespace" in found and not found["namespace"] else found.get("namespace", namespace))
         if not isinstance(space, str):
-            raise SchemaInvalid(f"the namespace of {name} is no text")
+            raise InvalidSchema(f"the namespace of {name} is no text")
         for part in (*filter(None, space.split(".")), name):
             self._check_name(part, f"the {kind}")
         aliases = tuple(each if "." in each or not space else f"{space}.{each}" for each in _texts(found, "aliases"))
         doc = found.get("doc")
         made = Type(kind, name, space, doc if isinstance(doc, str) else None, aliases, more=more)
         if name in PRIMITIVES:
-            raise SchemaInvalid(f"{name} is the name of a primitive type")
+            raise InvalidSchema(f"{name} is the name of a primitive type")
         if made.full_name in self.known:
             if self._definitions[made.full_name] != found:
-                raise SchemaInvalid(f"the type {made.full_name} has two definitions")
+                raise InvalidSchema(f"the type {made.full_name} has two definitions")
             return self.known[made.full_name]
         self.known[made.full_name], self._definitions[made.full_name] = made, found
         if kind == "enum":
@@ -125,7 +125,7 @@ class _Reader:
         elif kind == "fixed":
             size = found.get("size")
             if not isinstance(size, int) or isinstance(size, bool) or size < 0:
-                raise SchemaInvalid(f"the size of {name} is {_short(size)}, no whole number from 0")
+                raise InvalidSchema(f"the size of {name} is {_short(size)}, no whole number from 0")
             made.size = size
         else:
             self._fields(made, found)
@@ -136,39 +136,39 @@ class _Reader:
         for symbol in made.symbols:
             self._check_name(symbol, f"a symbol of {made.name}")
         if len(set(made.symbols)) < len(made.symbols):
-            raise SchemaInvalid(f"{made.name} has a symbol two times")
+            raise InvalidSchema(f"{made.name} has a symbol two times")
         made.default = made.more.pop("default", None)
         if self._strict and made.default is not None and made.default not in made.symbols:
-            raise SchemaInvalid(f"the default of {made.name} is {_short(made.default)}, which is not among its symbols")
+            raise InvalidSchema(f"the default of {made.name} is {_short(made.default)}, which is not among its symbols")
 
     def _fields(self, made: Type, found: Mapping[str, Any]) -> None:
         if not isinstance(found.get("fields"), list):
-            raise SchemaInvalid(f"the record {made.name} has no list of fields")
+            raise InvalidSchema(f"the record {made.name} has no list of fields")
         for each in found["fields"]:
             if not isinstance(each, dict):
-                raise SchemaInvalid(f"{_short(each)} is no field of {made.name}")
+                raise InvalidSchema(f"{_short(each)} is no field of {made.name}")
             name = _text(each, "name", f"a field of {made.name}")
             self._check_name(name, f"a field of {made.name}")
             place = f"{made.name}.{name}"
             if any(field.name == name for field in made.fields):
-                raise SchemaInvalid(f"the field {place} is defined two times")
+                raise InvalidSchema(f"the field {place} is defined two times")
             if "type" not in each:
-                raise SchemaInvalid(f"the field {place} has no type")
+                raise InvalidSchema(f"the field {place} has no type")
             order = str(each.get("order", "ascending")).lower()
             if order not in _ORDERS:
-                raise SchemaInvalid(f"the order of {place} is {_short(order)}, not {', '.join(_ORDERS)}")
+                raise InvalidSchema(f"the order of {place} is {_short(order)}, not {', '.join(_ORDERS)}")
             kind = self.read(each["type"], made.namespace)
             doc, default = each.get("doc"), each.get("default")
             if self._strict and "default" in each and not (_is_number_as_text(default, kind) or _fits(default, kind)):
-                raise SchemaInvalid(f"the default of {place} is {_short(default)}, which is no {kind.full_name}")
+                raise InvalidSchema(f"the default of {place} is {_short(default)}, which is no {kind.full_name}")
             more = {key: value for key, value in each.items() if key not in _OF_FIELDS}
             doc = doc if isinstance(doc, str) else None
             aliases = _texts(each, "aliases")
-            made.fields.append(Field(name, kind, doc, "default" in each, default, order, aliases, more))
+            made.fields.append(AvroField(name, kind, doc, "default" in each, default, order, aliases, more))
 
     def _check_name(self, name: str, what: str) -> None:
         if self._strict and not _NAME.match(name):
-            raise SchemaInvalid(
+            raise InvalidSchema(
                 f"{what} is called {name[:100]!r}: names have letters, digits and _, and begin with no digit"
             )
 
@@ -211,14 +211,14 @@ def _fits(value: Any, kind: Type) -> bool:
 def _text(found: Mapping[str, Any], name: str, whose: str) -> str:
     value = found.get(name)
     if not isinstance(value, str) or not value:
-        raise SchemaInvalid(f"{whose} has no {name}")
+        raise InvalidSchema(f"{whose} has no {name}")
     return value
 
 
 def _texts(found: Mapping[str, Any], name: str, needed: str = "") -> tuple[str, ...]:
     value = found.get(name, None if needed else [])
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-        raise SchemaInvalid(f"the {name} {f'of {needed} ' if needed else ''}must be a list of texts")
+        raise InvalidSchema(f"the {name} {f'of {needed} ' if needed else ''}must be a list of texts")
     return tuple(value)
 
 

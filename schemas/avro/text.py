@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from .types import NAMED, Field, Type
+from .types import NAMED, AvroField, Type
 
 
 def to_text(kind: Type, defined: Iterable[str] = (), *, normalize: bool = False, nested: bool = True) -> str:
@@ -60,7 +60,7 @@ class _Writer:
             ]
         return found
 
-    def _field(self, field: Field, space: str) -> dict[str, Any]:
+    def _field(self, field: AvroField, space: str) -> dict[str, Any]:
         found: dict[str, Any] = {"name": field.name, "type": self.shown(field.type, space)}
         if field.doc is not None:
             found["doc"] = field.doc

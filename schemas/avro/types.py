@@ -8,7 +8,7 @@ NAMED = ("record", "error", "enum", "fixed")
 
 
 @dataclass(slots=True, eq=False)
-class Field:
+class AvroField:
     """A field of a record. ``has_default`` tells a default of null from none."""
 
     name: str
@@ -31,7 +31,7 @@ class Type:
     doc: str | None = None
     aliases: tuple[str, ...] = ()
     """Whole names."""
-    fields: list[Field] = field(default_factory=list)
+    fields: list[AvroField] = field(default_factory=list)
     symbols: tuple[str, ...] = ()
     default: str | None = None
     """Of an enum."""

@@ -8,12 +8,23 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from ..model import Break, Direction, SchemaInvalid, check_deadline
+from ..model import Break, Direction, InvalidSchema, check_deadline
 from .conditions import Conditions
-from .documents import Document, Node
+from .documents import SchemaDocument, SchemaNode
 from .equality import Equality
 from .limits import Narrower, narrower
-from .writers import TYPES, Writer, followed, is_alias, item_of, patterns_of, property_of, rest_of, types_of, values_of
+from .writers import (
+    TYPES,
+    WriterSchema,
+    followed,
+    is_alias,
+    item_of,
+    patterns_of,
+    property_of,
+    rest_of,
+    types_of,
+    values_of,
+)
 
 STEPS_MAX = 200_000
 """Pairs of schemas that are compared before this gives up: alternatives within others can be very many."""
@@ -22,9 +33,11 @@ _Pair = tuple[int, tuple[int, ...], bool]
 _LENIENT = "set compatibilityPolicy=LENIENT if no program writes unknown properties"
 
 
-def breaks(reader: Document, writer: Document, direction: Direction) -> list[Break]:
-    """Return all differences because of which ``reader`` would refuse what ``writer`` allows. Raises SchemaInvalid."""
-    found = _Comparison(direction).find(Node(reader.root, reader), Writer([Node(writer.root, writer)]), "")
+def breaks(reader: SchemaDocument, writer: SchemaDocument, direction: Direction) -> list[Break]:
+    """Return all differences because of which ``reader`` would refuse what ``writer`` allows. Raises InvalidSchema."""
+    found = _Comparison(direction).find(
+        SchemaNode(reader.root, reader), WriterSchema([SchemaNode(writer.root, writer)]), ""
+    )
     return list(dict.fromkeys(found))
 
 
@@ -41,14 +54,14 @@ class _Comparison:
         self._conditions = Conditions(self._equality.holds, self._fits)
         self._last_fit: dict[int, int] = {}  # the index of a branch, by the identity of its list
 
-    def find(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def find(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         for part in followed(reader):
             if part.schema is False:  # reported at every place
                 yield from self._cases(part, writer, place)
             elif not is_alias(part) and not writer.is_impossible and not self._is_among(part, writer):
                 yield from self._once((id(part.schema), writer.key, False), self._cases(part, writer, place))
 
-    def _cases(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _cases(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         cases = writer.alternatives()
         if _becomes_exclusive(reader, writer, cases):
             texts = (
@@ -64,7 +77,7 @@ class _Comparison:
             elif isinstance(reader.schema, dict) and reader.schema and not self._is_among(reader, written):
                 yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, place))
 
-    def _is_among(self, reader: Node, writer: Writer) -> bool:
+    def _is_among(self, reader: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether the writer has an equal schema, which every value that it wrote satisfies."""
         return any(self._equality.holds(reader, part) for part in writer.parts)
 
@@ -79,10 +92,10 @@ class _Comparison:
                 self._failed[pair] = found
                 yield found
 
-    def _keywords(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _keywords(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         self._steps += 1
         if self._steps > STEPS_MAX:
-            raise SchemaInvalid("it has too many alternatives within others to be compared")
+            raise InvalidSchema("it has too many alternatives within others to be compared")
         types, wanted = writer.types, types_of(reader.schema)
         if not types <= wanted:
             yield self._other_type(types, wanted, place)
@@ -108,14 +121,14 @@ class _Comparison:
 
     # --- the value itself --------------------------------------------------------------------------------------------
 
-    def _limits(self, schema: dict[str, Any], writer: Writer, place: str) -> Iterator[Break]:
+    def _limits(self, schema: dict[str, Any], writer: WriterSchema, place: str) -> Iterator[Break]:
         allowed = values_of(schema)
         if allowed is not None:
             yield from self._values(allowed, writer, place)
         for each in narrower(schema, writer):
             yield self._narrower(each, place)
 
-    def _values(self, allowed: list[Any], writer: Writer, place: str) -> Iterator[Break]:
+    def _values(self, allowed: list[Any], writer: WriterSchema, place: str) -> Iterator[Break]:
         if writer.values is None:
             changed = self._direction.changed(f"one of {_listed(allowed)}", "anything")
             if not self._direction.reads_old:
@@ -137,9 +150,9 @@ class _Comparison:
 
     # --- alternatives ------------------------------------------------------------------------------------------------
 
-    def _choices(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _choices(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         for name in ("anyOf", "oneOf"):
-            branches = Node(reader.schema.get(name), reader.document)
+            branches = SchemaNode(reader.schema.get(name), reader.document)
             if branches.schema and not self._fits_any(branches, writer):
                 texts = (
                     f"was {_named(writer.types)}, which fits none of its alternatives now",
@@ -147,26 +160,26 @@ class _Comparison:
                 )
                 yield self._break(place, texts, f"Keep the old alternatives in {name}.")
 
-    def _fits_any(self, branches: Node, writer: Writer) -> bool:
+    def _fits_any(self, branches: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether each type that the writer allows fits a branch."""
         return self._fits_one(branches, writer) or (
             1 < len(writer.types) < len(TYPES)
             and all(
-                self._fits_one(branches, Writer([*writer.parts, one]))
+                self._fits_one(branches, WriterSchema([*writer.parts, one]))
                 for one in (_OF_TYPE[name] for name in sorted(writer.types))
             )
         )
 
-    def _fits_one(self, branches: Node, writer: Writer) -> bool:
+    def _fits_one(self, branches: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether a branch accepts this. The search begins at the last hit, as lists mostly keep their order."""
         first, count = self._last_fit.get(id(branches.schema), 0), len(branches.schema)
         for index in range(first, first + count):
-            if self._fits(Node(branches.schema[index % count], branches.document), writer):
+            if self._fits(SchemaNode(branches.schema[index % count], branches.document), writer):
                 self._last_fit[id(branches.schema)] = index % count
                 return True
         return False
 
-    def _fits(self, reader: Node, writer: Writer) -> bool:
+    def _fits(self, reader: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether a branch accepts this. If not, forget the pairs that fitted on the assumption that it does."""
         before = len(self._seen)
         self._probes += 1
@@ -178,7 +191,7 @@ class _Comparison:
 
     # --- objects -----------------------------------------------------------------------------------------------------
 
-    def _properties(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _properties(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         mine = reader.schema.get("properties")
         names = list(mine) if isinstance(mine, dict) else []
         if self._probes:  # what distinguishes alternatives comes first, before anything recursive
@@ -189,8 +202,8 @@ class _Comparison:
         yield from self._unknown_properties(reader, writer, place)
         yield from self._required(reader, writer, place)
 
-    def _unknown_properties(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
-        rest, written = rest_of(reader), Writer([rest_of(part) for part in writer.parts])
+    def _unknown_properties(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+        rest, written = rest_of(reader), WriterSchema([rest_of(part) for part in writer.parts])
         if rest.schema is False and not written.is_impossible:
             if not self._direction.lenient:
                 texts = "forbids unknown properties now", "allows unknown properties now, which older programs refuse"
@@ -198,15 +211,15 @@ class _Comparison:
         else:
             yield from self.find(rest, written, f"{place}.*".removeprefix("."))
         mine = patterns_of(reader)
-        theirs: dict[str, Node] = {}
+        theirs: dict[str, SchemaNode] = {}
         for part in writer.parts:
             theirs |= patterns_of(part)
         for pattern in dict.fromkeys([*mine, *theirs]):
-            node = Writer([theirs[pattern]]) if pattern in theirs else written
+            node = WriterSchema([theirs[pattern]]) if pattern in theirs else written
             if not node.is_impossible:
                 yield from self.find(mine.get(pattern, rest), node, f"{place}./{pattern}/".removeprefix("."))
 
-    def _property(self, name: str, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _property(self, name: str, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         written = writer.of_property(name)
         is_open = not writer.knows(name) and written.is_anything
         if written.is_impossible or (is_open and self._direction.lenient):
@@ -238,7 +251,7 @@ class _Comparison:
         start = "Keep it, or s" if self._direction.reads_old else "S"
         return self._break(place, texts, f"{start}et compatibilityPolicy=LENIENT if programs ignore them.")
 
-    def _required(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _required(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         written = {name for names in writer.all("required") if isinstance(names, list) for name in names}
         wanted = reader.schema.get("required")
         for name in wanted if isinstance(wanted, list) else ():
@@ -250,7 +263,7 @@ class _Comparison:
 
     # --- arrays ------------------------------------------------------------------------------------------------------
 
-    def _items(self, reader: Node, writer: Writer, place: str) -> Iterator[Break]:
+    def _items(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
         parts = [reader.schema, *(part.schema for part in writer.parts)]
         count = max(_single_items(schema) for schema in parts)
         for number in range(count):
@@ -258,14 +271,14 @@ class _Comparison:
         yield from self.find(item_of(reader, None), writer.of_item(None), f"{place}[]")
 
 
-def _becomes_exclusive(reader: Node, writer: Writer, cases: list[Writer]) -> bool:
+def _becomes_exclusive(reader: SchemaNode, writer: WriterSchema, cases: list[WriterSchema]) -> bool:
     """Return whether a reader has ``oneOf`` for a writer's ``anyOf``, with alternatives that may overlap."""
     branches = reader.schema.get("oneOf") if isinstance(reader.schema, dict) else None
     if not isinstance(branches, list) or not writer.has_any_of:
         return False
     if any(any(case.all("oneOf")) for case in cases):  # the anyOf is another list, beside or around the oneOf
         return False
-    options = [Writer([Node(branch, reader.document)]) for branch in branches]
+    options = [WriterSchema([SchemaNode(branch, reader.document)]) for branch in branches]
     for name in frozenset[str]().union(*(case.types for case in cases)):
         lists = [option.values for option in options if name in option.types and not option.is_impossible]
         keys = [key for values in lists for key in set(map(_key, values or ()))]
@@ -280,11 +293,11 @@ def _single_items(schema: dict[str, Any]) -> int:
     return len(found) if isinstance(found, list) else 0
 
 
-def _has_values(nodes: Iterable[Node]) -> bool:
+def _has_values(nodes: Iterable[SchemaNode]) -> bool:
     return any(values_of(part.schema) for node in nodes for part in followed(node) if isinstance(part.schema, dict))
 
 
-def _has_default(nodes: Iterable[Node]) -> bool:
+def _has_default(nodes: Iterable[SchemaNode]) -> bool:
     return any("default" in part.schema for node in nodes for part in followed(node) if isinstance(part.schema, dict))
 
 
@@ -308,4 +321,4 @@ def _key(value: Any) -> str:
     return json.dumps(int(value) if isinstance(value, float) and value.is_integer() else value, sort_keys=True)
 
 
-_OF_TYPE = {name: Node({"type": name}, Document(True, {})) for name in TYPES}
+_OF_TYPE = {name: SchemaNode({"type": name}, SchemaDocument(True, {})) for name in TYPES}

@@ -4,9 +4,9 @@ import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .documents import Node
+from .documents import SchemaNode
 from .limits import Narrower
-from .writers import Writer
+from .writers import WriterSchema
 
 _TYPES = {
     "contains": "array",
@@ -23,11 +23,13 @@ _TYPES = {
 class Conditions:
     """Compares the subschemas of conditions with ``is_equal``, and with ``fits``, which takes the reader first."""
 
-    def __init__(self, is_equal: Callable[[Node, Node], bool], fits: Callable[[Node, Writer], bool]) -> None:
+    def __init__(
+        self, is_equal: Callable[[SchemaNode, SchemaNode], bool], fits: Callable[[SchemaNode, WriterSchema], bool]
+    ) -> None:
         self._is_equal = is_equal
         self._fits = fits
 
-    def narrower(self, reader: Node, writer: Writer) -> Iterator[Narrower]:
+    def narrower(self, reader: SchemaNode, writer: WriterSchema) -> Iterator[Narrower]:
         """Yield the conditions because of which a reader may refuse something that the writer's schemas allow."""
         for name, kind in _TYPES.items():
             if name not in reader.schema or (kind and kind not in writer.types):
@@ -42,11 +44,11 @@ class Conditions:
             if not is_implied:
                 yield Narrower(name, reader.schema[name], next(writer.all(name), None))
 
-    def _accepts(self, reader: Node, writer: Node) -> bool:
+    def _accepts(self, reader: SchemaNode, writer: SchemaNode) -> bool:
         is_schema = isinstance(reader.schema, dict | bool) and isinstance(writer.schema, dict | bool)
-        return self._is_equal(reader, writer) or (is_schema and self._fits(reader, Writer([writer])))
+        return self._is_equal(reader, writer) or (is_schema and self._fits(reader, WriterSchema([writer])))
 
-    def _implies(self, name: str, reader: Node, writer: Node) -> bool:
+    def _implies(self, name: str, reader: SchemaNode, writer: SchemaNode) -> bool:
         mine, theirs = _child(reader, name), _child(writer, name)
         if name == "if":
             return self._is_equal(mine, theirs) and all(
@@ -62,7 +64,7 @@ class Conditions:
                 return self._is_equal(mine, theirs)
         return self._accepts(mine, theirs)
 
-    def _has_dependencies(self, name: str, reader: Node, parts: list[Node]) -> bool:
+    def _has_dependencies(self, name: str, reader: SchemaNode, parts: list[SchemaNode]) -> bool:
         wanted = _child(reader, name)
         written = [_child(part, name) for part in parts if isinstance(part.schema[name], dict)]
         return not isinstance(wanted.schema, dict) or all(
@@ -70,14 +72,14 @@ class Conditions:
             for key in wanted.schema
         )
 
-    def _has_dependency(self, reader: Node, writer: Node) -> bool:
+    def _has_dependency(self, reader: SchemaNode, writer: SchemaNode) -> bool:
         if isinstance(reader.schema, list) and isinstance(writer.schema, list):
             return set(map(str, reader.schema)) <= set(map(str, writer.schema))
         return self._accepts(reader, writer)
 
 
-def _child(node: Node, name: str) -> Node:
-    return Node(node.schema.get(name, True), node.document)
+def _child(node: SchemaNode, name: str) -> SchemaNode:
+    return SchemaNode(node.schema.get(name, True), node.document)
 
 
 def _counts(schema: dict[str, Any]) -> tuple[float, float]:

@@ -9,7 +9,7 @@ from operator import getitem
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urljoin
 
-from ..model import SchemaInvalid, Text
+from ..model import InvalidSchema, SchemaText
 
 META = ("http://json-schema.org/", "https://json-schema.org/")
 """How the addresses of JSON Schema's own schemas begin. Every schema fits them."""
@@ -37,16 +37,16 @@ _KINDS: dict[str, Any] = {
 }
 
 
-class Document:
+class SchemaDocument:
     """A schema with the documents that it may refer to, by name."""
 
-    def __init__(self, root: Any, others: Mapping[str, "Document"]) -> None:
+    def __init__(self, root: Any, others: Mapping[str, "SchemaDocument"]) -> None:
         self.root = root
         self.others = others
         self.address = _id(root).partition("#")[0]
         self._named: dict[str, Any] = {}  # by $id, or by that with # and an anchor
         self._bases: dict[int, str] = {}  # the base URI of each part, by the part's identity
-        self._found: dict[tuple[str, str], Node] = {}
+        self._found: dict[tuple[str, str], SchemaNode] = {}
         for part, base in _scoped(root):
             self._bases[id(part)] = base
             own = _id(part)
@@ -57,36 +57,36 @@ class Document:
                     self._named[f"{base}#{anchor}"] = part
                     self._named[f"#{anchor}"] = part
 
-    def find(self, reference: str, within: Any = None) -> "Node":
-        """Return what ``$ref`` names in the part ``within``. Raises SchemaInvalid."""
+    def find(self, reference: str, within: Any = None) -> "SchemaNode":
+        """Return what ``$ref`` names in the part ``within``. Raises InvalidSchema."""
         key = self._bases.get(id(within), self.address), reference
         if key not in self._found:
             try:
                 self._found[key] = self._resolve(*key)
-            except SchemaInvalid:  # generators often give a part an $id, and still refer to the root's definitions
+            except InvalidSchema:  # generators often give a part an $id, and still refer to the root's definitions
                 self._found[key] = self._resolve(self.address, reference)
         return self._found[key]
 
-    def _resolve(self, base: str, reference: str) -> "Node":
+    def _resolve(self, base: str, reference: str) -> "SchemaNode":
         address, _, fragment = reference.partition("#")
         whole = _joined(base, address)
         if address in self.others or (whole in self.others and (address or base == self.address)):
             other = self.others.get(address) or self.others[whole]
-            return Node(other.inside(other.root, fragment, reference), other)
+            return SchemaNode(other.inside(other.root, fragment, reference), other)
         if whole.startswith(META):
-            return Node(True, self)
+            return SchemaNode(True, self)
         if whole == self.address:
-            return Node(self.inside(self.root, fragment, reference), self)
+            return SchemaNode(self.inside(self.root, fragment, reference), self)
         for document in (self, *self.others.values()):
             if whole in document._named:
-                return Node(document.inside(document._named[whole], fragment, reference), document)
-        raise SchemaInvalid(
+                return SchemaNode(document.inside(document._named[whole], fragment, reference), document)
+        raise InvalidSchema(
             f"it refers to {reference[:200]!r}, which is neither in it nor among its references. Nothing is fetched"
             " from elsewhere: register that schema, and name it in the references"
         )
 
     def inside(self, part: Any, fragment: str, reference: str) -> Any:
-        """Return what a fragment such as ``/definitions/address`` names in a part. Raises SchemaInvalid."""
+        """Return what a fragment such as ``/definitions/address`` names in a part. Raises InvalidSchema."""
         for name in (f"{self._bases.get(id(part), '')}#{fragment}", f"#{fragment}"):
             if name in self._named:
                 return self._named[name]
@@ -100,34 +100,34 @@ class Document:
                 part = None
                 break
         if not isinstance(part, dict | bool) or (fragment and not fragment.startswith("/")):
-            raise SchemaInvalid(f"it refers to {reference[:200]!r}, where no schema is")
+            raise InvalidSchema(f"it refers to {reference[:200]!r}, where no schema is")
         return part
 
 
-class Node(NamedTuple):
+class SchemaNode(NamedTuple):
     """A schema within a document. It is a dictionary, or True for anything and False for nothing."""
 
     schema: Any
-    document: Document
+    document: SchemaDocument
 
 
-def read(text: Text, *, strict: bool) -> Document:
-    """Return the document that a text describes. Raises SchemaInvalid.
+def read(text: SchemaText, *, strict: bool) -> SchemaDocument:
+    """Return the document that a text describes. Raises InvalidSchema.
 
     Without ``strict``, it may refer to what does not exist, and what breaks the rules of JSON Schema is left out.
     """
-    others: dict[str, Document] = {}
+    others: dict[str, SchemaDocument] = {}
     for other in text.others:
-        others[other.name] = found = Document(_mended(loaded(other.schema)), dict(others))
+        others[other.name] = found = SchemaDocument(_mended(loaded(other.schema)), dict(others))
         if found.address:
             others.setdefault(found.address, found)
     root = loaded(text.schema)
     if not strict:
-        return Document(_mended(root), others)
+        return SchemaDocument(_mended(root), others)
     for error in _errors(root):
         place = "/".join(map(str, error.absolute_path))
-        raise SchemaInvalid(f"{place or 'the schema'}: {error.message[:300]}")
-    document = Document(root, others)
+        raise InvalidSchema(f"{place or 'the schema'}: {error.message[:300]}")
+    document = SchemaDocument(root, others)
     for part in parts_of(root):
         if isinstance(part.get("$ref"), str):
             document.find(part["$ref"], part)
@@ -135,15 +135,15 @@ def read(text: Text, *, strict: bool) -> Document:
 
 
 def loaded(text: str) -> Any:
-    """Return the JSON value of a schema. Raises SchemaInvalid."""
+    """Return the JSON value of a schema. Raises InvalidSchema."""
     try:
         found = json.loads(text, parse_constant=_refuse, parse_float=_finite)
     except RecursionError:
-        raise SchemaInvalid("the schema is nested too deeply") from None
+        raise InvalidSchema("the schema is nested too deeply") from None
     except ValueError as error:
-        raise SchemaInvalid(f"it is no JSON: {error}") from None
+        raise InvalidSchema(f"it is no JSON: {error}") from None
     if not isinstance(found, dict | bool):
-        raise SchemaInvalid("a JSON Schema is an object, true or false")
+        raise InvalidSchema("a JSON Schema is an object, true or false")
     return found
 
 

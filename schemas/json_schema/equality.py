@@ -4,30 +4,30 @@ import json
 from collections import defaultdict
 from typing import Any
 
-from ..model import SchemaInvalid, check_deadline
-from .documents import ANNOTATIONS, APPLICATORS, OF_SCHEMAS, Node
+from ..model import InvalidSchema, check_deadline
+from .documents import ANNOTATIONS, APPLICATORS, OF_SCHEMAS, SchemaNode
 
-Key = tuple[int, int]
-Pair = tuple[Node, Node]
+PairKey = tuple[int, int]
+NodePair = tuple[SchemaNode, SchemaNode]
 
 
 class Equality:
     """Examines each pair of parts once, also if they refer to each other."""
 
     def __init__(self) -> None:
-        self._equal: dict[Key, bool] = {}
+        self._equal: dict[PairKey, bool] = {}
 
-    def holds(self, one: Node, other: Node) -> bool:
+    def holds(self, one: SchemaNode, other: SchemaNode) -> bool:
         """Return whether two schemas have the same constraints."""
         key = _key((one, other))
         if key not in self._equal:
             self._examine((one, other))
         return self._equal[key]
 
-    def _examine(self, first: Pair) -> None:
+    def _examine(self, first: NodePair) -> None:
         """Assume that all reachable pairs are equal, then revoke that for each one that leads to a difference."""
-        found: dict[Key, bool] = {}
-        parents: defaultdict[Key, list[Key]] = defaultdict(list)
+        found: dict[PairKey, bool] = {}
+        parents: defaultdict[PairKey, list[PairKey]] = defaultdict(list)
         pending = [first]
         while pending:
             check_deadline()
@@ -51,11 +51,11 @@ class Equality:
         self._equal |= found
 
 
-def _key(pair: Pair) -> Key:
+def _key(pair: NodePair) -> PairKey:
     return id(pair[0].schema), id(pair[1].schema)
 
 
-def _children(one: Node, other: Node) -> list[Pair] | None:
+def _children(one: SchemaNode, other: SchemaNode) -> list[NodePair] | None:
     """Return the pairs of subschemas that must be equal, too, or None if the two differ already."""
     left, right = one.schema, other.schema
     if not isinstance(left, dict) or not isinstance(right, dict):
@@ -64,7 +64,7 @@ def _children(one: Node, other: Node) -> list[Pair] | None:
     if names != right.keys() - ANNOTATIONS:
         return None
     inner: list[tuple[Any, Any]] = []
-    targets: list[Pair] = []
+    targets: list[NodePair] = []
     for name in names:
         mine, theirs = left[name], right[name]
         if name == "$ref" and isinstance(mine, str) and isinstance(theirs, str):
@@ -81,14 +81,14 @@ def _children(one: Node, other: Node) -> list[Pair] | None:
             inner.append((mine, theirs))
         elif not _is_same_value(mine, theirs):
             return None
-    return targets + [(Node(mine, one.document), Node(theirs, other.document)) for mine, theirs in inner]
+    return targets + [(SchemaNode(mine, one.document), SchemaNode(theirs, other.document)) for mine, theirs in inner]
 
 
-def _target(node: Node) -> Node:
+def _target(node: SchemaNode) -> SchemaNode:
     try:
         return node.document.find(node.schema["$ref"], node.schema)
-    except SchemaInvalid:
-        return Node(True, node.document)  # as in writers.followed
+    except InvalidSchema:
+        return SchemaNode(True, node.document)  # as in writers.followed
 
 
 def _is_same_value(one: Any, other: Any) -> bool:

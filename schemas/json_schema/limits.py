@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from fractions import Fraction
 from typing import Any, NamedTuple
 
-from .writers import Bound, Writer, bound_of
+from .writers import Bound, WriterSchema, bound_of
 
 
 class Narrower(NamedTuple):
@@ -25,7 +25,7 @@ _SIZES: tuple[tuple[str, str, int], ...] = (
 )
 
 
-def narrower(schema: dict[str, Any], writer: Writer) -> Iterator[Narrower]:
+def narrower(schema: dict[str, Any], writer: WriterSchema) -> Iterator[Narrower]:
     """Yield the limits because of which a reader would refuse something that the writer's schemas allow."""
     types = writer.types
     if types & {"integer", "number"}:
@@ -41,7 +41,7 @@ def narrower(schema: dict[str, Any], writer: Writer) -> Iterator[Narrower]:
         yield Narrower("pattern", schema["pattern"], next(writer.all("pattern"), None))
 
 
-def _size(writer: Writer, name: str, kind: str, sign: int) -> int | None:
+def _size(writer: WriterSchema, name: str, kind: str, sign: int) -> int | None:
     """Return the writer's limit for a length."""
     if writer.values is not None:
         of_kind: Callable[[Any], bool] = lambda value: isinstance(value, {"string": str, "array": list}.get(kind, dict))  # noqa: E731
@@ -51,7 +51,7 @@ def _size(writer: Writer, name: str, kind: str, sign: int) -> int | None:
     return None if not limits else min(limits) if sign > 0 else max(limits)
 
 
-def _numbers(schema: dict[str, Any], writer: Writer) -> Iterator[Narrower]:
+def _numbers(schema: dict[str, Any], writer: WriterSchema) -> Iterator[Narrower]:
     numbers = [Fraction(each) for each in writer.values or () if isinstance(each, int | float)]
     for name, sign in (("minimum", 1), ("maximum", -1)):
         wanted = bound_of(schema, name, sign)

@@ -7,7 +7,7 @@ from functools import cache
 from typing import Any
 from urllib.parse import urljoin
 
-from ..model import Text
+from ..model import SchemaText
 from .documents import loaded, parts_of
 
 _TOKEN = re.compile(r"\\[pP]\{[^}]*\}|\\k<\w+>|\\c[A-Za-z]|\\.|\(\?<(?![=!])|.", re.DOTALL)
@@ -17,7 +17,7 @@ _CATEGORIES = {
 }  # fmt: skip
 
 
-def value_checker(text: Text) -> Callable[[Any], str]:
+def value_checker(text: SchemaText) -> Callable[[Any], str]:
     """Return the function that says what is wrong with a value, or "". Raises SchemaInvalid."""
     from jsonschema.exceptions import best_match
     from jsonschema.validators import Draft7Validator, validator_for

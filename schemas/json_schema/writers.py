@@ -5,8 +5,8 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from ..model import SchemaInvalid, check_deadline
-from .documents import ANNOTATIONS, Node
+from ..model import InvalidSchema, check_deadline
+from .documents import ANNOTATIONS, SchemaNode
 
 TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """``number`` stands for the numbers that are not whole."""
@@ -23,12 +23,12 @@ class Bound(NamedTuple):
     exclusive: int
 
 
-def followed(node: Node) -> list[Node]:
+def followed(node: SchemaNode) -> list[SchemaNode]:
     """Return the schemas that apply together: those that ``$ref`` and ``allOf`` name, and the schema itself.
 
     A schema that cannot be found allows everything, since nothing is known about it.
     """
-    found: list[Node] = []
+    found: list[SchemaNode] = []
     seen: set[int] = set()
     pending = [node]
     while pending:
@@ -38,24 +38,24 @@ def followed(node: Node) -> list[Node]:
         seen.add(id(each.schema))
         found.append(each)
         if isinstance(each.schema, dict):
-            pending += [Node(part, each.document) for part in each.schema.get("allOf") or ()]
+            pending += [SchemaNode(part, each.document) for part in each.schema.get("allOf") or ()]
             if isinstance(reference := each.schema.get("$ref"), str):
                 try:
                     pending.append(each.document.find(reference, each.schema))
-                except SchemaInvalid:
+                except InvalidSchema:
                     continue
     return found
 
 
-def is_alias(node: Node) -> bool:
+def is_alias(node: SchemaNode) -> bool:
     """Return whether a schema only refers to another one, and so adds nothing to what ``followed`` returns."""
     return isinstance(node.schema, dict) and "$ref" in node.schema and len(node.schema.keys() - ANNOTATIONS) == 1
 
 
-class Writer:
+class WriterSchema:
     """The schemas that apply to a value which was written. All of them are followed."""
 
-    def __init__(self, nodes: Iterable[Node]) -> None:
+    def __init__(self, nodes: Iterable[SchemaNode]) -> None:
         check_deadline()
         parts = {id(part.schema): part for node in nodes for part in followed(node)}
         self.is_impossible = any(part.schema is False for part in parts.values())
@@ -85,11 +85,11 @@ class Writer:
         """Whether nothing is known about the value."""
         return not self.is_impossible and not any(part.schema for part in self.parts)
 
-    def alternatives(self) -> list["Writer"]:
+    def alternatives(self) -> list["WriterSchema"]:
         """Return a writer for each case that ``anyOf`` and ``oneOf`` distinguish, unless there are too many."""
-        found: list[Writer] = []
+        found: list[WriterSchema] = []
         longest = 0
-        pending: list[tuple[Writer, frozenset[tuple[int, str]]]] = [(self, frozenset())]
+        pending: list[tuple[WriterSchema, frozenset[tuple[int, str]]]] = [(self, frozenset())]
         while pending:
             writer, opened = pending.pop()
             choice = next((each for each in writer._choices() if each[0] not in opened), None)
@@ -97,7 +97,7 @@ class Writer:
                 found.append(writer)
                 continue
             name, branches = choice
-            pending += [(Writer([*writer.parts, branch]), opened | {name}) for branch in reversed(branches)]
+            pending += [(WriterSchema([*writer.parts, branch]), opened | {name}) for branch in reversed(branches)]
             longest = max(longest, len(branches))
             if len(found) + len(pending) > longest + ALTERNATIVES_MAX:
                 return [self]
@@ -108,21 +108,21 @@ class Writer:
         """Whether a value may fit several alternatives of an ``anyOf``, of which none is chosen yet."""
         return any(name == "anyOf" and len(branches) > 1 for (_, name), branches in self._choices())
 
-    def _choices(self) -> Iterator[tuple[tuple[int, str], list[Node]]]:
+    def _choices(self) -> Iterator[tuple[tuple[int, str], list[SchemaNode]]]:
         """Yield the lists of alternatives of which none is among the parts yet."""
         chosen = {id(part.schema) for part in self.parts}
         for part in self.parts:
             for name in ("anyOf", "oneOf"):
                 if isinstance(branches := part.schema.get(name), list) and chosen.isdisjoint(map(id, branches)):
-                    yield (id(part.schema), name), [Node(branch, part.document) for branch in branches]
+                    yield (id(part.schema), name), [SchemaNode(branch, part.document) for branch in branches]
 
-    def of_property(self, name: str) -> "Writer":
+    def of_property(self, name: str) -> "WriterSchema":
         """Return what applies to a property."""
-        return Writer(node for part in self.parts for node in property_of(part, name))
+        return WriterSchema(node for part in self.parts for node in property_of(part, name))
 
-    def of_item(self, number: int | None) -> "Writer":
+    def of_item(self, number: int | None) -> "WriterSchema":
         """Return what applies to an item of an array, or, for None, to those behind the ones with a schema each."""
-        return Writer(item_of(part, number) for part in self.parts)
+        return WriterSchema(item_of(part, number) for part in self.parts)
 
     def knows(self, name: str) -> bool:
         """Return whether a schema names this property."""
@@ -138,29 +138,30 @@ def _names(schema: dict[str, Any], attribute: str) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def property_of(part: Node, name: str) -> list[Node]:
+def property_of(part: SchemaNode, name: str) -> list[SchemaNode]:
     """Return the schemas of a property, or that of properties without a name in the schema."""
     found = [_names(part.schema, "properties")[name]] if name in _names(part.schema, "properties") else []
     found += [schema for pattern, schema in _names(part.schema, "patternProperties").items() if _fits(pattern, name)]
-    return [Node(schema, part.document) for schema in found] or [rest_of(part)]
+    return [SchemaNode(schema, part.document) for schema in found] or [rest_of(part)]
 
 
-def patterns_of(part: Node) -> dict[str, Node]:
+def patterns_of(part: SchemaNode) -> dict[str, SchemaNode]:
     """Return the schemas of properties whose names fit a pattern."""
     return {
-        pattern: Node(schema, part.document) for pattern, schema in _names(part.schema, "patternProperties").items()
+        pattern: SchemaNode(schema, part.document)
+        for pattern, schema in _names(part.schema, "patternProperties").items()
     }
 
 
-def rest_of(part: Node) -> Node:
+def rest_of(part: SchemaNode) -> SchemaNode:
     """Return the schema of properties that have none of their own. False forbids them: the object is closed."""
     rest = part.schema.get("additionalProperties")
     if rest is None and not part.schema.keys() & {"allOf", "anyOf", "oneOf", "$ref", "if"}:
         rest = part.schema.get("unevaluatedProperties")
-    return Node(True if rest is None else rest, part.document)
+    return SchemaNode(True if rest is None else rest, part.document)
 
 
-def item_of(part: Node, number: int | None) -> Node:
+def item_of(part: SchemaNode, number: int | None) -> SchemaNode:
     """Return the schema of an item: the one at this place, or that of the others."""
     rest = part.schema.get("unevaluatedItems")
     if not isinstance(rest, dict | bool) or part.schema.keys() & {"allOf", "anyOf", "oneOf", "$ref", "if", "contains"}:
@@ -170,7 +171,7 @@ def item_of(part: Node, number: int | None) -> Node:
         first, items = items, part.schema.get("additionalItems", rest)
     if number is not None and isinstance(first, list) and number < len(first):
         items = first[number]
-    return Node(items, part.document)
+    return SchemaNode(items, part.document)
 
 
 def _fits(pattern: str, name: str) -> bool:

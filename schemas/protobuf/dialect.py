@@ -13,7 +13,7 @@ MAP_ENTRY = "map_entry"
 _META_OPTION = re.compile(r"\(\.?confluent\.(file|message|field|enum|enum_value)_meta\)")
 
 
-class Option(NamedTuple):
+class OptionUse(NamedTuple):
     """An option in a text. ``scope`` has the names of the blocks around it; ``value`` is the value's first token."""
 
     name: str
@@ -28,7 +28,7 @@ def tokens_of(text: str) -> list[re.Match[str]]:
     return [found for found in TOKEN.finditer(text) if not found[0].startswith(("//", "/*"))]
 
 
-def options_of(text: str) -> Iterator[Option]:
+def options_of(text: str) -> Iterator[OptionUse]:
     """Yield the options of a text: statements with their semicolon, and those in brackets without a separator."""
     tokens = tokens_of(text)
     words = [*(token[0] for token in tokens), ";"]
@@ -43,7 +43,9 @@ def options_of(text: str) -> Iterator[Option]:
                 name, _, value = " ".join(words[at + 1 : end]).partition(" = ")
                 if value and end < len(tokens):
                     span = (tokens[at], tokens[end]) if is_statement else (tokens[at + 1], tokens[end - 1])
-                    yield Option(name.replace(" ", ""), value.split()[0], tuple(scope), span[0].start(), span[1].end())
+                    yield OptionUse(
+                        name.replace(" ", ""), value.split()[0], tuple(scope), span[0].start(), span[1].end()
+                    )
                 at = end
                 if is_statement or words[end] != ",":
                     break

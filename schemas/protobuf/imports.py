@@ -7,7 +7,7 @@ from importlib.metadata import PackageNotFoundError, files
 from itertools import takewhile
 from pathlib import Path
 
-from ..model import SchemaInvalid
+from ..model import InvalidSchema
 from .confluent_files import CONFLUENT_FILES
 
 OF_GOOGLE = {"google/protobuf/": "grpcio-tools", "google/type/": "googleapis-common-protos"}
@@ -19,7 +19,7 @@ _KINDS_OF_IMPORT = ("public", "weak", "option")
 
 
 def imports_of(text: str) -> Iterator[str]:
-    """Yield the names of the files that a text imports. Raises SchemaInvalid if one is written in an unusual way."""
+    """Yield the names of the files that a text imports. Raises InvalidSchema if one is written in an unusual way."""
     tokens = iter([found for found in TOKEN.findall(text) if not found.startswith(("//", "/*"))])
     before = ";"
     for token in tokens:
@@ -27,7 +27,7 @@ def imports_of(text: str) -> Iterator[str]:
             words = list(takewhile(lambda each: each != ";", tokens))
             names = words[1:] if words and words[0] in _KINDS_OF_IMPORT else words
             if len(names) != 1 or names[0][0] not in "\"'" or "\\" in names[0]:
-                raise SchemaInvalid(f"the import {' '.join(words)[:200]} is not one file in quotes")
+                raise InvalidSchema(f"the import {' '.join(words)[:200]} is not one file in quotes")
             yield names[0][1:-1]
             token = ";"
         before = token

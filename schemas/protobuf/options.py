@@ -10,11 +10,11 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from ..model import SchemaInvalid
+from ..model import InvalidSchema
 
 
-class Options:
-    """Knows the options that files define. Each of them stands behind those that it imports. Raises SchemaInvalid."""
+class OptionPrinter:
+    """Knows the options that files define. Each of them stands behind those that it imports. Raises InvalidSchema."""
 
     def __init__(self, files: Iterable[FileDescriptorProto]) -> None:
         self._pool = DescriptorPool()
@@ -25,7 +25,7 @@ class Options:
             for file in added.values():
                 self._pool.AddSerializedFile(file.SerializeToString())
         except (TypeError, ValueError) as error:
-            raise SchemaInvalid(f"its descriptor is not valid: {str(error)[:500]}") from error
+            raise InvalidSchema(f"its descriptor is not valid: {str(error)[:500]}") from error
 
     def of(self, options: Any) -> Iterator[str]:
         """Yield ``name = value`` for each option."""

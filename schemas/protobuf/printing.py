@@ -14,7 +14,7 @@ from google.protobuf.descriptor_pb2 import (
     ServiceDescriptorProto,
 )
 
-from .options import Options, quoted
+from .options import OptionPrinter, quoted
 
 _SCALARS = {
     number: name.removeprefix("TYPE_").lower()
@@ -34,11 +34,11 @@ def printed(file: FileDescriptorProto, imported: Iterable[FileDescriptorProto], 
 
     With ``normalize``, fields stand in the order of their numbers, and imports in that of their names.
     """
-    return _Printer(file, Options([*imported, file]), normalize).text()
+    return _Printer(file, OptionPrinter([*imported, file]), normalize).text()
 
 
 class _Printer:
-    def __init__(self, file: FileDescriptorProto, options: Options, normalize: bool) -> None:
+    def __init__(self, file: FileDescriptorProto, options: OptionPrinter, normalize: bool) -> None:
         self._file = file
         self._options = options
         self._normalize = normalize

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
-from ..model import Other, SchemaInvalid, Text, check_deadline
+from ..model import InvalidSchema, ReferencedSchema, SchemaText, check_deadline
 from .dialect import MAP_ENTRY, mark_map_entries, with_meta_import, without_options
 from .imports import imports_of, known_file
 
@@ -28,22 +28,22 @@ class Compiled(NamedTuple):
     lacks_options: bool = False
 
 
-def compiled_leniently(text: Text) -> Compiled:
-    """Compile a schema, also one that only Confluent's parser accepts. Raises SchemaInvalid."""
+def compiled_leniently(text: SchemaText) -> Compiled:
+    """Compile a schema, also one that only Confluent's parser accepts. Raises InvalidSchema."""
     try:
         return Compiled(compiled(text))
-    except SchemaInvalid as error:
+    except InvalidSchema as error:
         if MAP_ENTRY not in str(error) and not _UNKNOWN_OPTION.search(str(error)):
             raise
     originals = {other.name: other.schema for other in text.others} | {MAIN: text.schema}
     sources = {name: without_options(with_meta_import(source), [MAP_ENTRY]) for name, source in originals.items()}
     lacks_options = False
     while True:
-        others = tuple(Other(other.name, sources[other.name]) for other in text.others)
+        others = tuple(ReferencedSchema(other.name, sources[other.name]) for other in text.others)
         try:
-            found = compiled(Text(sources[MAIN], others))
+            found = compiled(SchemaText(sources[MAIN], others))
             break
-        except SchemaInvalid as error:
+        except InvalidSchema as error:
             before = dict(sources)
             for name, option in dict.fromkeys(_UNKNOWN_OPTION.findall(str(error))):
                 if (name or MAIN) in sources:
@@ -56,15 +56,15 @@ def compiled_leniently(text: Text) -> Compiled:
     return Compiled(found, True, lacks_options)
 
 
-def compiled(text: Text) -> FileDescriptorSet:
-    """Return the descriptors of a schema and all that it imports. It is the last one. Raises SchemaInvalid."""
+def compiled(text: SchemaText) -> FileDescriptorSet:
+    """Return the descriptors of a schema and all that it imports. It is the last one. Raises InvalidSchema."""
     check_deadline()
     files = _needed(text)
     with TemporaryDirectory(prefix="ottla-protoc-") as folder:
         _write(Path(folder), files)
         found = FileDescriptorSet.FromString(_run(folder))
     if unknown := {file.name for file in found.file} - files.keys():
-        raise SchemaInvalid(f"it imports {min(unknown)[:200]!r} in an unusual way")
+        raise InvalidSchema(f"it imports {min(unknown)[:200]!r} in an unusual way")
     return found
 
 
@@ -75,11 +75,11 @@ def _write(folder: Path, files: dict[str, str]) -> None:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(content, encoding="utf-8", newline="")
     except (OSError, UnicodeEncodeError) as error:
-        raise SchemaInvalid(f"its files cannot be written for protoc: {error}") from error
+        raise InvalidSchema(f"its files cannot be written for protoc: {error}") from error
 
 
-def _needed(text: Text) -> dict[str, str]:
-    """Return the texts of all files that protoc will read, by name. Raises SchemaInvalid."""
+def _needed(text: SchemaText) -> dict[str, str]:
+    """Return the texts of all files that protoc will read, by name. Raises InvalidSchema."""
     given = {other.name: other.schema for other in text.others}
     files = {MAIN: text.schema}
     pending = [MAIN]
@@ -89,12 +89,12 @@ def _needed(text: Text) -> dict[str, str]:
                 continue
             content = given.get(name) or known_file(name)
             if content is None:
-                raise SchemaInvalid(
+                raise InvalidSchema(
                     f"it imports {name[:200]!r}, which is neither among its references nor a file that the registry"
                     " has: register that file, and name it in the references"
                 )
             if not _is_plain(name):
-                raise SchemaInvalid(f"{name[:200]!r} cannot be the name of an imported file")
+                raise InvalidSchema(f"{name[:200]!r} cannot be the name of an imported file")
             files[name] = content
             pending.append(name)
     return files
@@ -111,8 +111,8 @@ def _run(folder: str) -> bytes:
     try:
         ran = subprocess.run(command, cwd=folder, capture_output=True, timeout=TIMEOUT_S, stdin=subprocess.DEVNULL)
     except subprocess.TimeoutExpired as error:
-        raise SchemaInvalid(f"protoc needed more than {TIMEOUT_S:.0f} seconds for it") from error
+        raise InvalidSchema(f"protoc needed more than {TIMEOUT_S:.0f} seconds for it") from error
     if ran.returncode != 0:
         problems = ran.stderr.decode(errors="replace").replace(f"{MAIN}:", "line ").strip()
-        raise SchemaInvalid(problems[:1_000] or f"protoc ended with {ran.returncode}")
+        raise InvalidSchema(problems[:1_000] or f"protoc ended with {ran.returncode}")
     return ran.stdout

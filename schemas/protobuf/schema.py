@@ -7,7 +7,7 @@ from functools import lru_cache
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 
-from ..model import Break, Direction, SchemaInvalid, Stored, Text
+from ..model import Break, Direction, InvalidSchema, SchemaText, StoredSchema
 from .compare import breaks as breaks_between
 from .dialect import tokens_of
 from .options import quoted
@@ -18,24 +18,24 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+=*\s*")
 """No text of a .proto file is like this, since it has quotes or semicolons."""
 
 
-def stored(text: Text, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> Stored:
+def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
     """See formats.Format. The identity depends neither on spaces nor on comments."""
     files, is_adapted, lacks_options = _compiled(text)
     if is_adapted and level_2:
-        raise SchemaInvalid("map_entry and options without a definition need level 3: type ottla upgrade finalize")
+        raise InvalidSchema("map_entry and options without a definition need level 3: type ottla upgrade finalize")
     if lacks_options:  # schemas that differ only in these options are different ones
-        return Stored(_source(text), " ".join(token[0] for token in tokens_of(_source(text))))
+        return StoredSchema(_source(text), " ".join(token[0] for token in tokens_of(_source(text))))
     *imported, file = files.file
     identity = printed(file, imported, normalize=normalize)
-    return Stored(identity if normalize else _source(text), identity)
+    return StoredSchema(identity if normalize else _source(text), identity)
 
 
-def breaks(reader: Text, writer: Text, direction: Direction) -> list[Break]:
+def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
     """See formats.Format."""
     return breaks_between(_compiled(reader).files, _compiled(writer).files, direction)
 
 
-def formatted(text: Text, form: str) -> str:
+def formatted(text: SchemaText, form: str) -> str:
     """See formats.Format. ``serialized`` is the descriptor in Base64."""
     if form != "serialized":
         return text.schema
@@ -43,21 +43,21 @@ def formatted(text: Text, form: str) -> str:
 
 
 @lru_cache(maxsize=100)
-def _compiled(text: Text) -> Compiled:
+def _compiled(text: SchemaText) -> Compiled:
     return compiled_leniently(text._replace(schema=_source(text)))
 
 
 @lru_cache(maxsize=100)
-def _source(text: Text) -> str:
+def _source(text: SchemaText) -> str:
     """Return the text of the .proto file, also for a descriptor, which is what serializers send."""
     if not _BASE64.fullmatch(text.schema):
         return text.schema
     try:
         file = FileDescriptorProto.FromString(base64.b64decode(text.schema))
     except (ValueError, DecodeError) as error:
-        raise SchemaInvalid("it is neither the text of a .proto file nor a descriptor in Base64") from error
+        raise InvalidSchema("it is neither the text of a .proto file nor a descriptor in Base64") from error
     imports = "".join(f"import {quoted(name)};\n" for name in file.dependency)
     imported = (
-        compiled_leniently(Text(f'syntax = "proto3";\n{imports}', text.others)).files.file[:-1] if imports else ()
+        compiled_leniently(SchemaText(f'syntax = "proto3";\n{imports}', text.others)).files.file[:-1] if imports else ()
     )
     return printed(file, imported)

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.client import ConfigError
 from ottla.client.durations import Duration
 
-from ..building import UNKNOWN, Types, stream_of
+from ..building import UNKNOWN, StreamTypes, stream_of
 from ..durations import duration_ms, duration_or_zero_ms
 from ..errors import OnError, check_on_error
-from ..graph import Node
+from ..graph import GraphNode
 from ..windows.codecs import after_numbers
-from ..windows.kinds import Calendar, Fixed, Kind
+from ..windows.kinds import Calendar, FixedKind, WindowKind
 from .steps import LookUpStep
 from .streams import JoinSpec, StreamJoinStep, StreamSide, waiting_codec
 from .table import Table, check_partner
@@ -30,7 +30,7 @@ class JoinOptions(NamedTuple):
     grace: Duration
     name: str | None
     on_error: OnError | None
-    window: Kind | None = None
+    window: WindowKind | None = None
 
 
 def join(
@@ -106,20 +106,24 @@ def _with_stream(
     graph.join(str(placed[0]._types.topic), str(placed[1]._types.topic))
     graph.follows_time = True
     spec = JoinSpec(function, (stores[0], stores[1]), placed[0]._types.key, keeps, reach, grace_ms, given.on_error)
-    node = Node(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
+    node = GraphNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
     for number, stream in enumerate(placed):
-        entry = Node(graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node])
+        entry = GraphNode(
+            graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node]
+        )
         stream._node.outputs.append(entry)
-    return stream_of(graph, node, Types(placed[0]._types.topic, placed[0]._types.key))
+    return stream_of(graph, node, StreamTypes(placed[0]._types.topic, placed[0]._types.key))
 
 
-def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | Fixed | Calendar | None, int]:
+def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKind | Calendar | None, int]:
     """Return which records of two streams are partners, as JoinSpec has it, and the grace. Raises ConfigError."""
     window, grace_ms = given.window, duration_or_zero_ms("grace", given.grace)
     if window is not None:
         if given.within is not None:
             raise ConfigError("a join has both within and window.", hint="Leave out one of them.")
-        if not isinstance(window, Calendar | Fixed) or (isinstance(window, Fixed) and window.every_ms < window.size_ms):
+        if not isinstance(window, Calendar | FixedKind) or (
+            isinstance(window, FixedKind) and window.every_ms < window.size_ms
+        ):
             raise ConfigError("a join needs tumbling or calendar windows.", hint='Write window=tumbling("1m").')
         return window, max(grace_ms, window.grace_ms)
     if given.within is None:

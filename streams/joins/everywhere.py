@@ -8,13 +8,13 @@ from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
 from ..errors import StateRefused, StepFailed
-from ..rows import Batch
+from ..rows import InputBatch
 from ..state.codecs import BYTES
 from ..topic_codecs import for_stores
 from ..values import copied
 
 
-class WholeSpec(NamedTuple):
+class GlobalTableSpec(NamedTuple):
     """The description of such a table. A codec of None is for bytes."""
 
     topic: str
@@ -22,14 +22,14 @@ class WholeSpec(NamedTuple):
     value: Codec[Any] | None
 
 
-Follow = Callable[[str], AsyncIterator[Sequence[Batch]]]
+Follow = Callable[[str], AsyncIterator[Sequence[InputBatch]]]
 """Yields all records of a topic, first those that are there, and then nothing once, and then the new ones for ever."""
 
 
-class WholeTable:
+class GlobalTable:
     """The newest value of each key of a topic. ``number`` rises with each change."""
 
-    def __init__(self, spec: WholeSpec) -> None:
+    def __init__(self, spec: GlobalTableSpec) -> None:
         self._spec = spec
         self._key = None if spec.key in (codec_for(str), codec_for(int)) else for_stores(spec.key, "key")
         self._plain = {codec_for(str): str, codec_for(int): int}.get(spec.key, bytes) if self._key is None else None
@@ -53,7 +53,7 @@ class WholeTable:
         """See View.get. The time does not matter."""
         return copied(self._data.get(self.index_of(key)))
 
-    def put(self, batches: Iterable[Batch]) -> None:
+    def put(self, batches: Iterable[InputBatch]) -> None:
         """Apply records of the topic. Raises StepFailed if one cannot be decoded."""
         for batch in batches:
             for index, (data, value) in enumerate(zip(batch.keys, batch.values, strict=True)):

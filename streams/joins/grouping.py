@@ -17,22 +17,22 @@ import msgspec
 from ottla.client import Codec, ConfigError
 
 from ..aggregates import Aggregate, calculating
-from ..building import UNKNOWN, Types, inferred
+from ..building import UNKNOWN, StreamTypes, inferred
 from ..errors import OnError
-from ..graph import Node
-from ..options import Options, on_error_with_store
+from ..graph import GraphNode
+from ..options import StepOptions, on_error_with_store
 from ..rows import Record, Rows
 from ..state.codecs import BYTES
 from ..state.folds import Fold, aggregating, counting, reducing
 from ..state.store import StoreSpec
 from ..steps.operations import MAP, PROCESS
 from ..steps.plain import PlainStep
-from ..steps.step import TaskParts
+from ..steps.step import TaskContext
 from ..windows.codecs import after_numbers
 from .reversible import reversible
-from .steps import UNSURE, Change
+from .steps import UNSURE, TableChange
 from .table import Table
-from .views import Mapped, Newest
+from .views import LatestView, MappedView
 
 if TYPE_CHECKING:
     from ..stream import Stream
@@ -61,7 +61,7 @@ class Grouping(NamedTuple):
 class RegroupStep(PlainStep):
     """Turns the changes of a table into records for the groups."""
 
-    def __init__(self, name: str, parts: TaskParts, grouping: Grouping, on_error: OnError | None) -> None:
+    def __init__(self, name: str, parts: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
         super().__init__(name, parts, PROCESS, self._moved, on_error)
         self._grouping = grouping
         self._groups = parts.store(grouping.groups)
@@ -76,14 +76,14 @@ class RegroupStep(PlainStep):
         if group is not None:
             sent.append((group, data))
         if old != new:
-            Newest(self._groups).put(key, new, record.timestamp_ms)
+            LatestView(self._groups).put(key, new, record.timestamp_ms)
         return [record._replace(key=to, value=msgspec.msgpack.encode((member, content))) for to, content in sent]
 
 
 class GroupStep(PlainStep):
     """Keeps the aggregate of each group, and passes on its changes. A group without members has no value."""
 
-    def __init__(self, name: str, parts: TaskParts, grouping: Grouping, on_error: OnError | None) -> None:
+    def __init__(self, name: str, parts: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
         super().__init__(name, parts, MAP, self._update, on_error)
         self._grouping = grouping
         self._members = parts.store(grouping.members)
@@ -95,7 +95,7 @@ class GroupStep(PlainStep):
         changes, rows = self._results(list(zip(rows.keys, rows.values, strict=True)), rows)
         self.pass_on(rows._replace(values=changes).only([change is not None for change in changes]))
 
-    def _update(self, row: tuple[Any, bytes]) -> Change | None:
+    def _update(self, row: tuple[Any, bytes]) -> TableChange | None:
         grouping, group = self._grouping, row[0]
         member, new = msgspec.msgpack.decode(row[1])
         place = msgspec.msgpack.encode((grouping.states.codecs[0].encode(group), member))
@@ -110,9 +110,9 @@ class GroupStep(PlainStep):
         if new is not None:
             count, state = count + 1, grouping.fold.add(state, self._decoded(new))
         after = grouping.fold.result(state) if count else None
-        Newest(self._states).put(group, (count, state) if count else None, 0)
-        Newest(self._members).put(place, new, 0)
-        return Change(None if found is None else UNSURE, after)
+        LatestView(self._states).put(group, (count, state) if count else None, 0)
+        LatestView(self._members).put(place, new, 0)
+        return TableChange(None if found is None else UNSURE, after)
 
     def _decoded(self, data: bytes) -> Any:
         return None if self._grouping.value is None else self._grouping.value.decode(data)
@@ -130,7 +130,7 @@ class GroupedTable(Generic[K, V]):
         group_of: Callable[[V], Any],
         key: Codec[Any] | None,
         value: Codec[Any] | None,
-        options: Options,
+        options: StepOptions,
     ) -> None:
         self._on_error = on_error_with_store("group_by", group_of, options)
         self._name = options.get("name")
@@ -139,12 +139,12 @@ class GroupedTable(Generic[K, V]):
         self._key = key
         self._value = value
 
-    def count(self, store: str, **options: Unpack[Options]) -> Table[K, int]:
+    def count(self, store: str, **options: Unpack[StepOptions]) -> Table[K, int]:
         """Count the members of each group."""
         return self._folded(store, counting(), lambda count, _: count - 1, options)
 
     def reduce(
-        self, store: str, add: Callable[[V, V], V], subtract: Callable[[V, V], V], **options: Unpack[Options]
+        self, store: str, add: Callable[[V, V], V], subtract: Callable[[V, V], V], **options: Unpack[StepOptions]
     ) -> Table[K, V]:
         """Combine the values of each group. Both functions get the result so far and a value."""
         on_error_with_store("reduce", add, options)
@@ -158,7 +158,7 @@ class GroupedTable(Generic[K, V]):
         subtract: Callable[[W, V], W],
         *,
         value: type[W] | Codec[W] | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> Table[K, W]:
         """Combine the values of each group, beginning with ``initial()``. See Stream.aggregate."""
         on_error_with_store("aggregate", add, options)
@@ -180,7 +180,9 @@ class GroupedTable(Generic[K, V]):
             raise ConfigError(f"the store {store} needs the type of the values.", hint="Give group_by(..., value=int).")
         return self._value or BYTES
 
-    def _folded(self, name: str, fold: Fold, subtract: Callable[[Any, Any], Any], options: Options) -> Table[K, Any]:
+    def _folded(
+        self, name: str, fold: Fold, subtract: Callable[[Any, Any], Any], options: StepOptions
+    ) -> Table[K, Any]:
         on_error = on_error_with_store("a grouped table", subtract, options)
         changes, graph = self._changes, self._changes._graph
         value = None if fold.counts else self._values(name)
@@ -203,12 +205,14 @@ class GroupedTable(Generic[K, V]):
         grouping = Grouping(self._group_of, value, fold, subtract, groups, members, states)
         regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
         moved = changes._placed((groups,))._with(
-            self._name or f"group_by {name}", regroup, Types(None, self._key, None)
+            self._name or f"group_by {name}", regroup, StreamTypes(None, self._key, None)
         )
         placed = moved._placed((states, members))
         graph.tables.add(str(placed._types.topic))
         make = partial(GroupStep, grouping=grouping, on_error=on_error)
-        node = Node(graph.name(options.get("name", f"store {name}")), make)
+        node = GraphNode(graph.name(options.get("name", f"store {name}")), make)
         placed._node.outputs.append(node)
         types = placed._types._replace(value=inferred(fold))
-        return Table(graph, name, types, lambda parts: Mapped(Newest(parts.store(states)), result), node, (states,))
+        return Table(
+            graph, name, types, lambda parts: MappedView(LatestView(parts.store(states)), result), node, (states,)
+        )

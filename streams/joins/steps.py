@@ -10,15 +10,25 @@ from ..rows import Rows, made_rows
 from ..state.store import StoreSpec
 from ..steps.operations import FLAT_MAP, MAP
 from ..steps.plain import PlainStep
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..values import copied
-from .views import END_OF_TIME, Joined, Mapped, Newest, VersionExpired, Versions, View, has_source, horizon_of
+from .views import (
+    END_OF_TIME,
+    JoinedView,
+    LatestView,
+    MappedView,
+    TableView,
+    VersionedView,
+    VersionExpired,
+    has_source,
+    horizon_of,
+)
 
 UNSURE: Any = object()
 """The value before a change if it is not known, for example because a function fails for it. It equals no value."""
 
 
-class Change(NamedTuple):
+class TableChange(NamedTuple):
     """The value of a key in a table before and after a record. None means that there is none.
 
     ``is_newest`` is False for a record of a table with history whose key already has a later version.
@@ -32,17 +42,17 @@ class Change(NamedTuple):
     is_newest: bool = True
     is_repeat: bool = False
 
-    def through(self, function: Callable[[Any], Any]) -> "Change":
+    def through(self, function: Callable[[Any], Any]) -> "TableChange":
         """Return the change of what a function makes of the values. Raises its errors for the new value only."""
         after = function(self.after)
         try:
             before = UNSURE if self.before is UNSURE else function(self.before)
         except Exception:  # ``on_error`` has handled it when that value was new
             before = UNSURE
-        return Change(before, after, self.is_newest, self.is_repeat)
+        return TableChange(before, after, self.is_newest, self.is_repeat)
 
 
-def _join_change(joined: Change, *, may_have_had_value: bool, stays_unmatched: bool) -> Change | None:
+def _join_change(joined: TableChange, *, may_have_had_value: bool, stays_unmatched: bool) -> TableChange | None:
     """Return what a join passes on, or None. ``joined.before`` comes from this release's functions, so it may be wrong.
 
     ``may_have_had_value`` says whether any function could have given the key a value. ``stays_unmatched`` is True for
@@ -52,10 +62,10 @@ def _join_change(joined: Change, *, may_have_had_value: bool, stays_unmatched: b
         return joined._replace(is_repeat=joined.is_repeat or joined.before == joined.after)
     if not may_have_had_value:
         return None
-    return Change(UNSURE, None, is_repeat=joined.is_repeat or stays_unmatched)
+    return TableChange(UNSURE, None, is_repeat=joined.is_repeat or stays_unmatched)
 
 
-def _present(rows: Rows, changes: list[Change | None]) -> Rows:
+def _present(rows: Rows, changes: list[TableChange | None]) -> Rows:
     """Return the rows with their changes as values, without those that have none."""
     return rows._replace(values=changes).only([change is not None for change in changes])
 
@@ -77,19 +87,19 @@ def newest_changes(rows: Rows) -> Rows:
 class TableStep(PlainStep):
     """Keeps the newest value of each key. Passes on changes."""
 
-    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, parts, MAP, self._update)
         self._store = parts.store(spec)
 
-    def _update(self, row: tuple[Any, Any, int]) -> Change:
+    def _update(self, row: tuple[Any, Any, int]) -> TableChange:
         if row[0] is None:
             raise MissingKey("a record without a key has no place in a table")
         return self._put(*row)
 
-    def _put(self, key: Any, value: Any, time_ms: int) -> Change:
+    def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
         before = self._store.get(key)
-        Newest(self._store).put(key, value, time_ms)
-        return Change(before, value)
+        LatestView(self._store).put(key, value, time_ms)
+        return TableChange(before, value)
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -101,24 +111,24 @@ class TableStep(PlainStep):
 class VersionedTableStep(TableStep):
     """Keeps all values of each key since the horizon, which is at least ``history_ms`` ago."""
 
-    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec, history_ms: int) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec, history_ms: int) -> None:
         super().__init__(name, parts, spec)
         self._horizon = horizon_of(parts, spec)
         self._horizon.delays.append((self, history_ms))
-        self._view = Versions(self._store, self._horizon)
+        self._view = VersionedView(self._store, self._horizon)
         self._gone: list[tuple[int, int, Any]] = []  # a heap of when, number and key of removed values
         self._numbers = count()
         for key, versions in self._store.items():
             if versions[-1][1] is None:
                 heappush(self._gone, (versions[-1][0], next(self._numbers), key))
 
-    def _put(self, key: Any, value: Any, time_ms: int) -> Change:
+    def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
         is_newest = self._view.is_newest(key, time_ms)
         before = self._view.get(key, END_OF_TIME) if is_newest else UNSURE
         self._view.put(key, value, time_ms)
         if value is None:
             heappush(self._gone, (time_ms, next(self._numbers), copied(key)))
-        return Change(before, value, is_newest)
+        return TableChange(before, value, is_newest)
 
     def on_time(self) -> None:
         """See Step.on_time."""
@@ -129,7 +139,7 @@ class VersionedTableStep(TableStep):
 class ExpiringTableStep(TableStep):
     """A table with a ttl. It passes on the removal of a key once it and its readers have passed the expiry."""
 
-    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, parts, spec)
         self._horizon = horizon_of(parts, spec)
         self._horizon.delays.append((self, 0))
@@ -137,14 +147,14 @@ class ExpiringTableStep(TableStep):
         self._expiry = self._store.expiry
         self._expiry.on_removed = self._removed
 
-    def _put(self, key: Any, value: Any, time_ms: int) -> Change:
+    def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
         with self._parts.journal.without_expiry():  # the next steps have the value until its removal is passed on
             before = self._store.get(key)
             if value is None:
                 self._store.pop(key, None)
         if value is not None:
             self._store[key] = value
-        return Change(before, value)
+        return TableChange(before, value)
 
     @property
     def due_time_ms(self) -> int | None:
@@ -164,7 +174,7 @@ class ExpiringTableStep(TableStep):
         self._expiry.expire(self._horizon.time_ms)
 
     def _removed(self, key: Any, value: Any, time_ms: int) -> None:
-        self.pass_on(made_rows(self.name, [key], [Change(value, None)], [time_ms], [()]))
+        self.pass_on(made_rows(self.name, [key], [TableChange(value, None)], [time_ms], [()]))
 
 
 class TableMapStep(PlainStep):
@@ -176,11 +186,11 @@ class TableMapStep(PlainStep):
     store_access = "change"
 
     def __init__(
-        self, name: str, parts: TaskParts, view: Callable[[TaskParts], Mapped], on_error: OnError | None
+        self, name: str, parts: TaskContext, view: Callable[[TaskContext], MappedView], on_error: OnError | None
     ) -> None:
         function = view(parts).of
 
-        def mapped(change: Change) -> Change:
+        def mapped(change: TableChange) -> TableChange:
             return change._replace(before=None if change.before is None else UNSURE, after=function(change.after))
 
         super().__init__(name, parts, MAP, mapped, on_error)
@@ -203,8 +213,8 @@ class LookUpStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
-        view: Callable[[TaskParts], View],
+        parts: TaskContext,
+        view: Callable[[TaskContext], TableView],
         versioned: Sequence[StoreSpec],
         function: Callable[[Any, Any], Any],
         on: Callable[[Any], Any] | None,
@@ -250,7 +260,7 @@ class LookUpStep(PlainStep):
 class Side(Step):
     """Passes on the changes of one of two tables that are joined by their keys."""
 
-    def __init__(self, name: str, parts: TaskParts, is_first: bool) -> None:
+    def __init__(self, name: str, parts: TaskContext, is_first: bool) -> None:
         super().__init__(name, parts)
         self._is_first = is_first
 
@@ -272,8 +282,8 @@ class TableJoinStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
-        view: Callable[[TaskParts], Joined],
+        parts: TaskContext,
+        view: Callable[[TaskContext], JoinedView],
         share_a_store: bool,
         on_error: OnError | None,
     ) -> None:
@@ -281,13 +291,13 @@ class TableJoinStep(PlainStep):
         self._view = view(parts)
         self._share_a_store = share_a_store
 
-    def _first_changed(self, row: tuple[Any, Change]) -> Change | None:
+    def _first_changed(self, row: tuple[Any, TableChange]) -> TableChange | None:
         key, change = row
         joined, may_have_partner = self._changed(key, change, self._view.other, self._view.combined)
         stays_unmatched = change.after is not None and not may_have_partner and not self._view.keeps_all
         return _join_change(joined, may_have_had_value=change.before is not None, stays_unmatched=stays_unmatched)
 
-    def _other_changed(self, row: tuple[Any, Change]) -> Change | None:
+    def _other_changed(self, row: tuple[Any, TableChange]) -> TableChange | None:
         key, change = row
         view = self._view
         joined, may_have_first = self._changed(key, change, view.first, lambda other, own: view.combined(own, other))
@@ -295,8 +305,8 @@ class TableJoinStep(PlainStep):
         return _join_change(joined, may_have_had_value=may_have_had_value, stays_unmatched=False)
 
     def _changed(
-        self, key: Any, change: Change, table: View, combined: Callable[[Any, Any], Any]
-    ) -> tuple[Change, bool]:
+        self, key: Any, change: TableChange, table: TableView, combined: Callable[[Any, Any], Any]
+    ) -> tuple[TableChange, bool]:
         """Return the change of the join, and whether the next steps may have a result with a value of ``table``."""
         partner = table.get(key, END_OF_TIME)
         joined = change.through(lambda value: combined(value, partner))
@@ -333,8 +343,8 @@ class ForeignKeyStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
-        view: Callable[[TaskParts], Joined],
+        parts: TaskContext,
+        view: Callable[[TaskContext], JoinedView],
         whole: str,
         first: StoreSpec,
         partners: StoreSpec,
@@ -347,18 +357,18 @@ class ForeignKeyStep(PlainStep):
         self._partners = parts.store(partners)
         self._seen = -1  # the number of the whole table's last change that was handled
 
-    def _changed(self, row: tuple[Any, Change, bool]) -> Change | None:
+    def _changed(self, row: tuple[Any, TableChange, bool]) -> TableChange | None:
         key, change, is_record = row
         old = self._partners.get(key)
         new = None if change.after is None else self._view.partner(key, change.after, END_OF_TIME)
         after = self._view.combined(change.after, new)
-        before = Change(change.before, None).through(lambda value: self._view.combined(value, old)).before
+        before = TableChange(change.before, None).through(lambda value: self._view.combined(value, old)).before
         if old != new:
-            Newest(self._partners).put(key, new, END_OF_TIME)
+            LatestView(self._partners).put(key, new, END_OF_TIME)
         elif not is_record:
             return None
         return _join_change(
-            Change(before, after, is_repeat=change.is_repeat and old == new),
+            TableChange(before, after, is_repeat=change.is_repeat and old == new),
             may_have_had_value=change.before is not None,
             stays_unmatched=change.after is not None and old is None and not self._view.keeps_all,
         )
@@ -384,7 +394,7 @@ class ForeignKeyStep(PlainStep):
         found = [(key, value) for key in list(self._first) if (value := self._if_affected(key, changed)) is not None]
         if found:
             keys = [key for key, _ in found]  # a store iterates in the order of its encoded keys
-            changes = [Change(value, value) for _, value in found]
+            changes = [TableChange(value, value) for _, value in found]
             rows = made_rows(self.name, keys, changes, [self._parts.now_ms()] * len(keys), [()] * len(keys))
             self._join(rows, is_record=False)
 

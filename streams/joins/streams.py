@@ -13,14 +13,14 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..errors import MissingKey, OnError
-from ..rows import END, START, Headers, Origin, Record, Rows, Window, made_rows
+from ..rows import END, START, Headers, InputRecordOrigin, Record, Rows, Window, made_rows
 from ..state.store import Store, StoreSpec
 from ..steps.operations import PROCESS
 from ..steps.plain import PlainStep
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..values import copied
 from ..windows.codecs import key_order
-from ..windows.kinds import Calendar, Fixed
+from ..windows.kinds import Calendar, FixedKind
 from .steps import with_values
 from .views import END_OF_TIME
 
@@ -36,7 +36,7 @@ class JoinSpec(NamedTuple):
     stores: tuple[StoreSpec, StoreSpec]
     key: Codec[Any] | None
     keeps: tuple[bool, bool]
-    reach: int | Fixed | Calendar | None
+    reach: int | FixedKind | Calendar | None
     grace_ms: int
     on_error: OnError | None
 
@@ -50,17 +50,19 @@ class JoinSpec(NamedTuple):
         return start_ms, self.reach.end_of(start_ms)
 
 
-class Waiting(NamedTuple):
+class BufferedRecord(NamedTuple):
     """A record that still looks for partners."""
 
     value: Any
     is_matched: bool
 
 
-class Buffer:
+class JoinBuffer:
     """The records of one side that still look for partners, by time and key. The store has all of one moment."""
 
-    def __init__(self, store: Store[tuple[int, Any], tuple[Waiting, ...]], encoded: Callable[[Any], bytes]) -> None:
+    def __init__(
+        self, store: Store[tuple[int, Any], tuple[BufferedRecord, ...]], encoded: Callable[[Any], bytes]
+    ) -> None:
         self.store = store
         self._encoded = encoded
         self._moments: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key
@@ -70,7 +72,7 @@ class Buffer:
     def add(self, time_ms: int, key: Any, value: Any, *, is_matched: bool) -> None:
         """Keep a record."""
         before = self.store.get((time_ms, key), ())
-        self.store[time_ms, key] = (*before, Waiting(value, is_matched))  # may fail, so it comes first
+        self.store[time_ms, key] = (*before, BufferedRecord(value, is_matched))  # may fail, so it comes first
         if not before:
             insort(self._moments[self._encoded(key)], time_ms)
 
@@ -83,9 +85,9 @@ class Buffer:
         """Note that the records of a moment have found a partner."""
         found = self.store[time_ms, key]
         if not all(waiting.is_matched for waiting in found):
-            self.store[time_ms, key] = tuple(Waiting(waiting.value, True) for waiting in found)
+            self.store[time_ms, key] = tuple(BufferedRecord(waiting.value, True) for waiting in found)
 
-    def remove(self, time_ms: int, key: Any) -> tuple[Waiting, ...]:
+    def remove(self, time_ms: int, key: Any) -> tuple[BufferedRecord, ...]:
         """Forget a moment, and return its records."""
         found = self.store[time_ms, key]
         del self.store[time_ms, key]
@@ -99,7 +101,7 @@ class Buffer:
 class StreamSide(Step):
     """Passes on the records of one of the two streams."""
 
-    def __init__(self, name: str, parts: TaskParts, side: int) -> None:
+    def __init__(self, name: str, parts: TaskContext, side: int) -> None:
         super().__init__(name, parts)
         self._side = side
 
@@ -118,12 +120,12 @@ class StreamJoinStep(PlainStep):
     A record is late if a partner may already be forgotten. It is counted, and still joined with those that are left.
     """
 
-    def __init__(self, name: str, parts: TaskParts, spec: JoinSpec) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: JoinSpec) -> None:
         super().__init__(name, parts, PROCESS, bytes, spec.on_error)
         self._spec = spec
-        self._has_windows = isinstance(spec.reach, Fixed | Calendar)
+        self._has_windows = isinstance(spec.reach, FixedKind | Calendar)
         self._order = key_order(spec.key, f"the store {spec.stores[0].name}")
-        self._buffers = [Buffer(parts.store(store), self._order) for store in spec.stores]
+        self._buffers = [JoinBuffer(parts.store(store), self._order) for store in spec.stores]
         self._side = 0
         # A heap of when, moment, encoded key, side, number and key.
         self._due: list[tuple[int, int, bytes, int, int, Any]] = []
@@ -182,7 +184,9 @@ class StreamJoinStep(PlainStep):
         for moment in near:
             other.match(moment, key)
         if self._end_of(begin_ms) <= self.time_ms:
-            origin = Origin(record.topic, record.partition, record.offset, time_ms, key, value, record.headers)
+            origin = InputRecordOrigin(
+                record.topic, record.partition, record.offset, time_ms, key, value, record.headers
+            )
             self.dropped("late", 1, origin, "some of its partners may be forgotten")
         return found
 
@@ -230,10 +234,10 @@ def waiting_codec(codec: Codec[Any] | None) -> Codec[Any]:
     def read(value: Any) -> Any:
         return value if codec is None or value is None else codec.decode(value)
 
-    def encode(waiting: tuple[Waiting, ...]) -> bytes:
+    def encode(waiting: tuple[BufferedRecord, ...]) -> bytes:
         return msgspec.msgpack.encode([(write(value), is_matched) for value, is_matched in waiting])
 
-    def decode(data: bytes) -> tuple[Waiting, ...]:
-        return tuple(Waiting(read(value), is_matched) for value, is_matched in msgspec.msgpack.decode(data))
+    def decode(data: bytes) -> tuple[BufferedRecord, ...]:
+        return tuple(BufferedRecord(read(value), is_matched) for value, is_matched in msgspec.msgpack.decode(data))
 
     return FunctionCodec(encode, decode)

@@ -7,19 +7,29 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
 
-from ..building import UNKNOWN, Types, stream_of
+from ..building import UNKNOWN, StreamTypes, stream_of
 from ..errors import OnError, check_on_error
-from ..graph import Graph, Node
-from ..options import Options, on_error_with_store, step_name
+from ..graph import Graph, GraphNode
+from ..options import StepOptions, on_error_with_store, step_name
 from ..state.codecs import store_codec
 from ..state.store import StoreSpec
-from ..steps.operations import FILTER, FLAT_MAP, MAP, Operation
+from ..steps.operations import FILTER, FLAT_MAP, MAP, StepOperation
 from ..steps.plain import PlainStep
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..topic_codecs import for_stores
-from .everywhere import WholeSpec
+from .everywhere import GlobalTableSpec
 from .steps import ExpiringTableStep, ForeignKeyStep, Side, TableJoinStep, TableMapStep, TableStep, VersionedTableStep
-from .views import FRAMING, VERSIONS, Joined, Mapped, Newest, Versions, View, horizon_of, versions_codec
+from .views import (
+    FRAMING,
+    VERSIONS,
+    JoinedView,
+    LatestView,
+    MappedView,
+    TableView,
+    VersionedView,
+    horizon_of,
+    versions_codec,
+)
 
 if TYPE_CHECKING:
     from ..stream import Stream
@@ -43,9 +53,9 @@ class Table(Generic[K, V]):
         self,
         graph: Graph,
         name: str,
-        types: Types,
-        view: Callable[[TaskParts], View],
-        node: Node | None,
+        types: StreamTypes,
+        view: Callable[[TaskContext], TableView],
+        node: GraphNode | None,
         specs: tuple[StoreSpec, ...] = (),
         whole: str = "",
     ) -> None:
@@ -64,13 +74,13 @@ class Table(Generic[K, V]):
         )
         return self._behind(make)
 
-    def _behind(self, make: Callable[[str, TaskParts], Step]) -> "Stream[K, Any]":
+    def _behind(self, make: Callable[[str, TaskContext], Step]) -> "Stream[K, Any]":
         if self.node is None:
             raise ConfigError(
                 f"the table {self.name} is on each worker, so its changes belong to none.",
                 hint=f'Read the topic itself: app.stream("{self.whole}").',
             )
-        node = Node(self.graph.name(f"changes of {self.name}"), make)
+        node = GraphNode(self.graph.name(f"changes of {self.name}"), make)
         self.node.outputs.append(node)
         return stream_of(self.graph, node, self.types)
 
@@ -80,7 +90,7 @@ class Table(Generic[K, V]):
         changes.to(topic, key=key, value=value)
 
     def filter(
-        self, function: Callable[[V], Any], *, store: str | None = None, **options: Unpack[Options]
+        self, function: Callable[[V], Any], *, store: str | None = None, **options: Unpack[StepOptions]
     ) -> "Table[K, V]":
         """Keep the values for which the function returns something true. A key whose new value fails is removed.
 
@@ -95,7 +105,7 @@ class Table(Generic[K, V]):
         *,
         value: type[W] | Codec[W] | None = None,
         store: str | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> "Table[K, W]":
         """Replace each value by the function's result. None removes the key. See ``filter`` for ``store``.
 
@@ -105,17 +115,19 @@ class Table(Generic[K, V]):
         table = self._mapped(MAP, function, types, options)
         return table if store is None else keep_table(table._newest(), store, 0)
 
-    def _mapped(self, operation: Operation, function: Any, types: Types, options: Options) -> "Table[K, Any]":
+    def _mapped(
+        self, operation: StepOperation, function: Any, types: StreamTypes, options: StepOptions
+    ) -> "Table[K, Any]":
         on_error, source = on_error_with_store(f"{operation.name} of a table", function, options), self.view
         mapping = function if operation is MAP else lambda value: value if function(value) else None
 
-        def view(parts: TaskParts) -> Mapped:
-            return Mapped(source(parts), mapping)
+        def view(parts: TaskContext) -> MappedView:
+            return MappedView(source(parts), mapping)
 
         name, node = str(options.get("name", f"{self.name}-{operation.name}")), None
         if self.node is not None:
             make = partial(TableMapStep, view=view, on_error=on_error)
-            node = Node(self.graph.name(step_name(operation, function, options)), make)
+            node = GraphNode(self.graph.name(step_name(operation, function, options)), make)
             self.node.outputs.append(node)
         return Table(self.graph, name, types, view, node, self.specs, self.whole)
 
@@ -132,7 +144,7 @@ class Table(Generic[K, V]):
         *,
         key: type[L] | Codec[L],
         value: type[V] | Codec[V] | None = None,
-        **options: Unpack[Options],
+        **options: Unpack[StepOptions],
     ) -> "GroupedTable[L, V]":
         """Group the present values by the function's result, to count or aggregate each group. None means no group.
 
@@ -186,8 +198,8 @@ class Table(Generic[K, V]):
         name = f"{self.name}-{other.name}"
         first_view, other_view = self.view, other.view
 
-        def view(parts: TaskParts) -> Joined:
-            return Joined(first_view(parts), other_view(parts), function, on, keeps_all)
+        def view(parts: TaskContext) -> JoinedView:
+            return JoinedView(first_view(parts), other_view(parts), function, on, keeps_all)
 
         types = self.types._replace(value=UNKNOWN)
         if other.node is None:
@@ -198,17 +210,17 @@ class Table(Generic[K, V]):
             make = partial(
                 ForeignKeyStep, view=view, whole=other.whole, first=self.specs[0], partners=partners, on_error=on_error
             )
-            node = Node(self.graph.name(f"join {name}"), make)
+            node = GraphNode(self.graph.name(f"join {name}"), make)
             self.node.outputs.append(node)
             self.graph.follows_time = True  # the step looks for changes regularly
             return Table(self.graph, name, types, view, node, self.specs)
         self.graph.join(str(self.types.topic), str(other.types.topic))
         shared = bool({spec.name for spec in self.specs} & {spec.name for spec in other.specs})
-        node = Node(
+        node = GraphNode(
             self.graph.name(f"join {name}"), partial(TableJoinStep, view=view, share_a_store=shared, on_error=on_error)
         )
         for table, is_first in ((self, True), (other, False)):
-            side = Node(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])
+            side = GraphNode(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])
             assert table.node is not None
             table.node.outputs.append(side)
         return Table(self.graph, name, types, view, node, (*self.specs, *other.specs))
@@ -238,24 +250,24 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
     make: Callable[..., Step] = ExpiringTableStep if spec.ttl_ms else TableStep
     if history_ms:
         make = partial(VersionedTableStep, history_ms=history_ms)
-    node = Node(graph.name(f"table {name}"), partial(make, spec=spec))
+    node = GraphNode(graph.name(f"table {name}"), partial(make, spec=spec))
     graph.expire_behind(node, (spec,))
     placed._node.outputs.append(node)
 
-    def view(parts: TaskParts) -> View:
+    def view(parts: TaskContext) -> TableView:
         store = parts.store(spec)
-        return Versions(store, horizon_of(parts, spec)) if history_ms else Newest(store)
+        return VersionedView(store, horizon_of(parts, spec)) if history_ms else LatestView(store)
 
     return Table(graph, name, placed._types, view, node, (spec,))
 
 
-def whole_table(graph: Graph, spec: WholeSpec) -> Table[Any, Any]:
+def whole_table(graph: Graph, spec: GlobalTableSpec) -> Table[Any, Any]:
     """Read a table of which each worker has all partitions."""
     if spec.topic in graph.whole:
         raise ConfigError(f"there are two tables of the topic {spec.topic} on each worker.", hint="Use the first one.")
     graph.whole[spec.topic] = spec
     graph.codecs += [spec.key, spec.value]
-    types = Types(None, for_stores(spec.key, "key"), for_stores(spec.value, "value"))
+    types = StreamTypes(None, for_stores(spec.key, "key"), for_stores(spec.value, "value"))
     return Table(graph, spec.topic, types, lambda parts: parts.whole[spec.topic], None, whole=spec.topic)
 
 

@@ -10,7 +10,7 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..state.store import Store, StoreSpec
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..values import copied
 
 VERSIONS = "versions"
@@ -39,27 +39,27 @@ class Horizon:
         return min((step.time_ms - delay_ms for step, delay_ms in self.delays), default=-1)
 
 
-def horizon_of(parts: TaskParts, spec: StoreSpec) -> Horizon:
+def horizon_of(parts: TaskContext, spec: StoreSpec) -> Horizon:
     """Return the horizon of a task's part of a table."""
     found: Horizon = parts.shared.setdefault(spec.name, Horizon())
     return found
 
 
-class View(Protocol):
+class TableView(Protocol):
     """A table, or what was made of several."""
 
     def get(self, key: Any, time_ms: int) -> Any:
         """Return the value that a key had at a time, or None."""
 
 
-class Newest:
+class LatestView:
     """A table in a store, without its history."""
 
     def __init__(self, store: Store[Any, Any]) -> None:
         self._store = store
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See View.get. The time does not matter."""
+        """See TableView.get. The time does not matter."""
         return None if key is None else self._store.get(key)
 
     def put(self, key: Any, value: Any, time_ms: int) -> None:
@@ -70,7 +70,7 @@ class Newest:
             del self._store[key]
 
 
-class Versions:
+class VersionedView:
     """A table in a store, whose values are the versions of each key in the order of their times.
 
     Of the versions before the horizon, one remains.
@@ -81,7 +81,7 @@ class Versions:
         self._horizon = horizon
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See View.get. Raises VersionExpired."""
+        """See TableView.get. Raises VersionExpired."""
         if key is None:
             return None
         versions = self._store.get(key, ())
@@ -113,20 +113,20 @@ def _behind(versions: tuple[tuple[int, Any], ...], time_ms: int) -> int:
     return bisect_right(versions, time_ms, key=lambda version: version[0])
 
 
-class Joined(NamedTuple):
+class JoinedView(NamedTuple):
     """The table that a function makes of the values of two others.
 
     ``on`` returns the key in the other table for a value of the first. Without it the keys are the same.
     """
 
-    first: View
-    other: View
+    first: TableView
+    other: TableView
     function: Callable[[Any, Any], Any]
     on: Callable[[Any], Any] | None
     keeps_all: bool
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See View.get."""
+        """See TableView.get."""
         value = self.first.get(key, time_ms)
         return None if value is None else self.combined(value, self.partner(key, value, time_ms))
 
@@ -141,14 +141,14 @@ class Joined(NamedTuple):
         return self.function(copied(value), copied(other))
 
 
-class Mapped(NamedTuple):
+class MappedView(NamedTuple):
     """The table that a function makes of the values of another one. A result of None means that there is no value."""
 
-    source: View
+    source: TableView
     function: Callable[[Any], Any]
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See View.get."""
+        """See TableView.get."""
         return self.of(self.source.get(key, time_ms))
 
     def of(self, value: Any) -> Any:
@@ -156,10 +156,10 @@ class Mapped(NamedTuple):
         return None if value is None else self.function(value)
 
 
-def has_source(view: View, key: Any) -> bool:
+def has_source(view: TableView, key: Any) -> bool:
     """Return whether a key has a present value in the stored table from which a view takes its keys."""
-    while isinstance(view, Mapped | Joined):
-        view = view.source if isinstance(view, Mapped) else view.first
+    while isinstance(view, MappedView | JoinedView):
+        view = view.source if isinstance(view, MappedView) else view.first
     return view.get(key, END_OF_TIME) is not None
 
 

@@ -7,22 +7,22 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from ottla.client import OttlaError, partition_for_key
+from ottla.client.records import TopicPartitionKey
 
 from ..graph import Graph
 from ..roster.entries import WorkerEntry
-from ..rows import Place
 from ..state.codecs import MARK, ExactCodec, plain_key
 from ..state.store import StoreSpec
-from ..state.task import StateTask
+from ..state.task import StatefulTask
 from ..state.timers import TIMERS
-from .questions import Entry, Part, Question, Span, in_order, span_of
+from .questions import QueryResult, Span, StoreEntry, StoreQuery, in_order, span_of
 
 PATIENCE_S = 30.0
 """A query waits this long for a worker that should answer. If it has died, others have its tasks after ten seconds."""
 PAUSE_S = 0.1
 ENTRIES_MAX = 10_000
 """The most windows or timers of a key."""
-Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[Entry], int] | None]
+Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], int] | None]
 """Returns entries from this worker's copy of another one's store, and their age. See ``Standbys.read``."""
 
 
@@ -30,21 +30,21 @@ class LocalTasks(Protocol):
     """The source of the tasks whose stores are in this process."""
 
     @property
-    def tasks(self) -> Mapping[Place, StateTask]:
+    def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
         """The tasks by unit and partition number."""
 
 
 class RemoteTasks(Protocol):
     """The workers in other processes. See ``OtherWorkers``."""
 
-    async def ask(self, store: str, unit: str, question: Question) -> list[Part]:
+    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
         """Return the responses of the workers that have partitions of the question."""
 
     def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
         """Return a worker that should have responded for one of these partitions."""
 
 
-class Answers:
+class QueryService:
     """Answers queries. ``partitions`` has the number of partitions of each topic that the application reads.
 
     A query always gets an answer: while a task moves to another worker, from a copy of its stores, with its age. If
@@ -93,7 +93,7 @@ class Answers:
             return None
         return "stores" if spec.grouped is None else spec.grouped.what
 
-    def decoded(self, spec: StoreSpec, entry: Entry) -> tuple[Any, Any]:
+    def decoded(self, spec: StoreSpec, entry: StoreEntry) -> tuple[Any, Any]:
         """Return the key and value of an entry. The value may be None."""
         return spec.read_key(entry[0]), spec.result(spec.read_value(*entry))
 
@@ -102,7 +102,7 @@ class Answers:
         entries = (await self.entry(spec, key)).entries
         return self.decoded(spec, entries[0])[1] if entries else None
 
-    async def entry(self, spec: StoreSpec, key: bytes) -> Part:
+    async def entry(self, spec: StoreSpec, key: bytes) -> QueryResult:
         """Return the entry of an encoded key, or nothing. Raises OttlaError."""
         found = await self.entries_of(spec, key, span_of(key), 1)
         if not found.entries and isinstance(spec.key, ExactCodec):
@@ -118,7 +118,7 @@ class Answers:
         entries = [(spec.read_key(place), spec.read_value(place, data)) for place, data in part.entries]
         return spec.grouped.shown(entries, *span_ms), part.lag_ms
 
-    async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> Part:
+    async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> QueryResult:
         """Return the entries of an encoded key in a span. Raises OttlaError.
 
         They are usually in the partition that the SDK chooses for the key. But other producers of an input topic may
@@ -128,23 +128,23 @@ class Answers:
         count = self._partitions[topic]
         codec = spec.key if spec.grouped is None else spec.grouped.key
         likely = frozenset({partition_for_key(plain_key(codec, key), count)})
-        found = await self._ask(spec, Question(likely, (span,), limit))
+        found = await self._ask(spec, StoreQuery(likely, (span,), limit))
         if not found.entries and topic not in self._graph.passages and count > 1:
-            found = await self._ask(spec, Question(frozenset(range(count)) - likely, (span,), limit))
+            found = await self._ask(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
         return found
 
-    async def entries(self, spec: StoreSpec, spans: Sequence[Span], limit: int) -> Part:
+    async def entries(self, spec: StoreSpec, spans: Sequence[Span], limit: int) -> QueryResult:
         """Return the first entries in these spans, in order. Raises OttlaError."""
         count = self._partitions[self._graph.changelogs[spec.changelog]]
-        return await self._ask(spec, Question(frozenset(range(count)), tuple(spans), limit))
+        return await self._ask(spec, StoreQuery(frozenset(range(count)), tuple(spans), limit))
 
-    async def _ask(self, spec: StoreSpec, question: Question) -> Part:
+    async def _ask(self, spec: StoreSpec, question: StoreQuery) -> QueryResult:
         """Ask until somebody has each partition: its worker, or else one with a copy."""
         loop = asyncio.get_running_loop()
         moving_s = loop.time()
         unit = self._graph.unit_of(self._graph.changelogs[spec.changelog])
         while True:
-            parts, missing = list[Part](), question.partitions
+            parts, missing = list[QueryResult](), question.partitions
             for of_copies in (False, True):
                 asked = replace(question, partitions=missing, of_copies=of_copies)
                 parts.append(self.here(spec, asked))
@@ -156,7 +156,7 @@ class Answers:
                     entries = in_order(
                         (entry for part in parts for entry in part.entries), question.spans, question.limit
                     )
-                    return Part(entries, question.partitions, max(part.lag_ms for part in parts))
+                    return QueryResult(entries, question.partitions, max(part.lag_ms for part in parts))
             silent = self._others.silent(unit, missing)
             if silent is None:
                 moving_s = loop.time()  # the answer comes as soon as another worker has the stores
@@ -168,7 +168,7 @@ class Answers:
                 )
             await asyncio.sleep(PAUSE_S)
 
-    def here(self, spec: StoreSpec, question: Question) -> Part:
+    def here(self, spec: StoreSpec, question: StoreQuery) -> QueryResult:
         """Return what this worker has."""
         unit = self._graph.unit_of(self._graph.changelogs[spec.changelog])
         limit, spans = question.limit, question.spans
@@ -176,11 +176,11 @@ class Answers:
             copies = {number: self._copies(unit, number, spec.name, spans, limit) for number in question.partitions}
             present = {number: copy for number, copy in copies.items() if copy is not None}
             found = [entry for entries, _ in present.values() for entry in entries]
-            return Part(
+            return QueryResult(
                 in_order(found, spans, limit), frozenset(present), max((age for _, age in present.values()), default=0)
             )
         tasks = {number: self._engine.tasks.get((unit, number)) for number in question.partitions}
         stores = {number: task.stores[spec.name] for number, task in tasks.items() if task and task.is_loaded}
         asked = ((store, span) for store in stores.values() for span in spans)
         found = [entry for store, span in asked for entry in store.committed(*span, limit)]
-        return Part(in_order(found, spans, limit), frozenset(stores))
+        return QueryResult(in_order(found, spans, limit), frozenset(stores))

@@ -12,10 +12,10 @@ from ..state.store import StoreSpec
 
 if TYPE_CHECKING:
     from ..state.timers import WaitingTimer
-    from ..windows.ports import Result
-    from .answers import Answers
+    from ..windows.ports import WindowResult
+    from .answers import QueryService
 
-Moment = str | int | datetime
+QueryTime = str | int | datetime
 """A time: "-5m" for five minutes ago, "2026-11-01T00:00Z", milliseconds since 1970, or a datetime."""
 
 
@@ -27,9 +27,9 @@ class Queries:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.answers: list[Answers] = []  # of the workers in this process
+        self.answers: list[QueryService] = []  # of the workers in this process
 
-    def _asked(self, what: str, store: str) -> "tuple[Answers, StoreSpec]":
+    def _asked(self, what: str, store: str) -> "tuple[QueryService, StoreSpec]":
         if not self.answers:
             raise OttlaError(
                 f"no worker of {self.name} runs in this process.", code="OTTLA-CLOSED", hint="Start one: app.serve()."
@@ -43,8 +43,14 @@ class Queries:
         return default if value is None else value
 
     async def windows(
-        self, store: str, key: Any, *, at: Moment | None = None, begin: Moment | None = None, end: Moment | None = None
-    ) -> "Sequence[Result]":
+        self,
+        store: str,
+        key: Any,
+        *,
+        at: QueryTime | None = None,
+        begin: QueryTime | None = None,
+        end: QueryTime | None = None,
+    ) -> "Sequence[WindowResult]":
         """Return the windows of a key in order: those around the time ``at``, or that touch a span of time, or all.
 
         Each has a value, ``start_ms`` and ``end_ms``.
@@ -65,7 +71,7 @@ def _encoded(spec: StoreSpec, key: Any) -> bytes:
     return data
 
 
-def span_of_time(now_ms: int, at: Moment | None, begin: Moment | None, end: Moment | None) -> tuple[int, int]:
+def span_of_time(now_ms: int, at: QueryTime | None, begin: QueryTime | None, end: QueryTime | None) -> tuple[int, int]:
     """Return the first millisecond, and the first one behind the last. Raises ConfigError."""
     if at is not None:
         if (begin, end) != (None, None):
@@ -77,7 +83,7 @@ def span_of_time(now_ms: int, at: Moment | None, begin: Moment | None, end: Mome
     return begin_ms, last_ms if end is None else moment_ms(end, now_ms)
 
 
-def moment_ms(given: Moment, now_ms: int) -> int:
+def moment_ms(given: QueryTime, now_ms: int) -> int:
     """Return a time in milliseconds since 1970. Raises ConfigError."""
     if isinstance(given, datetime):
         given = given.isoformat()

@@ -11,9 +11,9 @@ from ottla.client import Client, OttlaError
 from ottla.client.cluster.streamed_responses import write_while_read
 
 from ..errors import StoreUnreadable
-from ..state.committed import Change
+from ..state.committed import EntryChange
 from ..state.store import StoreSpec
-from .questions import Part, Span
+from .questions import QueryResult, Span
 from .texts import shown, to_json
 
 EVENTS = "text/event-stream"
@@ -41,7 +41,7 @@ class _Reader:
         self._news = asyncio.Event()
         self.error: OttlaError | None = None
 
-    def take(self, changes: Iterable[Change]) -> None:
+    def take(self, changes: Iterable[EntryChange]) -> None:
         """Note changes. Those of other keys do not matter."""
         for key, value in changes:
             if key is not None and any(begin <= key and (end is None or key < end) for begin, end in self._spans):
@@ -121,7 +121,7 @@ class Events:
         request: web.Request,
         spec: StoreSpec,
         spans: Sequence[Span],
-        present: Callable[[], Awaitable[Part]] | None = None,
+        present: Callable[[], Awaitable[QueryResult]] | None = None,
     ) -> web.StreamResponse:
         """Send changes until the client disconnects. ``present`` returns entries to send first."""
         if sum(len(feed.readers) for feed in self._feeds.values()) >= STREAMS_MAX:

@@ -15,9 +15,9 @@ from ottla.client import OttlaError
 from ottla.client.cluster.worker_port import Peer, WorkerTls
 
 from ..roster.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network
-from ..roster.reading import Roster
+from ..roster.reading import WorkerRegistry
 from ..state.copying import fetch_copy
-from .questions import Part, Question
+from .questions import QueryResult, StoreQuery
 
 log = logging.getLogger("ottla.streams")
 
@@ -25,7 +25,7 @@ PATH = "/internal/stores/"
 ANSWER_LIMIT = aiohttp.ClientTimeout(total=5.0)
 
 
-Login = Callable[[], Awaitable[Mapping[str, str]]]
+LoginHeaders = Callable[[], Awaitable[Mapping[str, str]]]
 
 
 async def no_login() -> Mapping[str, str]:
@@ -40,7 +40,11 @@ class OtherWorkers:
     """
 
     def __init__(
-        self, roster: Roster, session: aiohttp.ClientSession, login: Login = no_login, tls: WorkerTls | None = None
+        self,
+        roster: WorkerRegistry,
+        session: aiohttp.ClientSession,
+        login: LoginHeaders = no_login,
+        tls: WorkerTls | None = None,
     ) -> None:
         self._tls = tls
         self._login = login
@@ -48,7 +52,7 @@ class OtherWorkers:
         self._session = session
         self._network = this_network()
 
-    async def ask(self, store: str, unit: str, question: Question) -> list[Part]:
+    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
         """Return what other workers have. Those that do not answer are left out, because their tasks will move.
 
         Raises OTTLA-CONNECT-FAILED if a worker cannot be reached from here.
@@ -58,14 +62,14 @@ class OtherWorkers:
         parts = await asyncio.gather(*(self._ask(address, store, asked) for address, asked in questions.items()))
         return [part for part in parts if part is not None]
 
-    def _owners(self, store: str, unit: str, question: Question) -> Mapping[str, frozenset[int]]:
+    def _owners(self, store: str, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
         found: defaultdict[str, set[int]] = defaultdict(set)
         for number in question.partitions:
             if (owner := self._roster.owner(unit, number)) is not None:
                 found[self._address(owner, f"partition {number} of the store {store}")].add(number)
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
-    def _copies(self, unit: str, question: Question) -> Mapping[str, frozenset[int]]:
+    def _copies(self, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
         """Return who has a copy of each partition. If several have one, chance decides, as not all may be complete."""
         holders: defaultdict[int, list[str]] = defaultdict(list)
         for entry in self._roster.entries.values():
@@ -117,7 +121,7 @@ class OtherWorkers:
             )
         return owner.address
 
-    async def _ask(self, address: str, store: str, question: Question) -> Part | None:
+    async def _ask(self, address: str, store: str, question: StoreQuery) -> QueryResult | None:
         try:
             peer = await self._peer(address)
             async with self._session.post(
@@ -128,7 +132,7 @@ class OtherWorkers:
                 timeout=ANSWER_LIMIT,
             ) as response:
                 body = await response.read()
-                return msgspec.msgpack.decode(body, type=Part) if response.status == 200 else None
+                return msgspec.msgpack.decode(body, type=QueryResult) if response.status == 200 else None
         except (aiohttp.ClientError, ConnectionError, TimeoutError, msgspec.MsgspecError) as error:
             log.debug("The worker at %s did not answer a query: %s", address, error)
             return None

@@ -6,11 +6,11 @@ import msgspec
 
 Span = tuple[bytes, bytes | None]
 """Encoded keys: from the first one up to, but without, the second one. None means all that follow."""
-Entry = tuple[bytes, bytes]
+StoreEntry = tuple[bytes, bytes]
 """An encoded key and value."""
 
 
-class Question(msgspec.Struct, frozen=True):
+class StoreQuery(msgspec.Struct, frozen=True):
     """A choice of entries: those of these partitions, with a key in these spans, and only the first ones.
 
     With ``of_copies``, they come from copies of other workers' stores, and may be a little old.
@@ -22,10 +22,10 @@ class Question(msgspec.Struct, frozen=True):
     of_copies: bool = False
 
 
-class Part(msgspec.Struct, frozen=True):
+class QueryResult(msgspec.Struct, frozen=True):
     """The entries that a worker has, and the partitions in which it has looked. ``lag_ms`` is their age in copies."""
 
-    entries: list[Entry]
+    entries: list[StoreEntry]
     partitions: frozenset[int]
     lag_ms: int = 0
 
@@ -35,9 +35,9 @@ def span_of(key: bytes) -> Span:
     return key, key + b"\0"
 
 
-def in_order(entries: Iterable[Entry], spans: Sequence[Span], limit: int) -> list[Entry]:
+def in_order(entries: Iterable[StoreEntry], spans: Sequence[Span], limit: int) -> list[StoreEntry]:
     """Return the first entries in the order of the spans, and of the keys in each span."""
-    present, found = sorted(entries), list[Entry]()
+    present, found = sorted(entries), list[StoreEntry]()
     for begin, end in spans:
         found += [entry for entry in present if begin <= entry[0] and (end is None or entry[0] < end)]
     return found[:limit]

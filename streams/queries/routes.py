@@ -10,11 +10,11 @@ from aiohttp import web
 from ottla.client import Codec, ConfigError, OttlaError
 
 from ..state.store import StoreSpec
-from .answers import Answers
+from .answers import QueryService
 from .asking import span_of_time
 from .events import Events, wants_events
 from .others import PATH
-from .questions import Question, Span, span_of
+from .questions import Span, StoreQuery, span_of
 from .texts import read_key, shown, spans_between, to_json
 
 LIMIT, LIMIT_MAX = 100, 10_000
@@ -22,7 +22,7 @@ LAG = "ottla-lag-ms"
 """The header of an answer from a copy, which may be so old."""
 
 
-def store_routes(answers: Answers, events: Events) -> Sequence[web.RouteDef]:
+def store_routes(answers: QueryService, events: Events) -> Sequence[web.RouteDef]:
     """Return the routes for single keys and for ranges of keys, and for the changes of both."""
 
     async def one(request: web.Request) -> web.StreamResponse:
@@ -69,7 +69,7 @@ def store_routes(answers: Answers, events: Events) -> Sequence[web.RouteDef]:
     async def internal(request: web.Request) -> web.StreamResponse:
         """Answer another worker, without asking others again."""
         spec = answers.any_spec(request.match_info["store"])
-        question = msgspec.msgpack.decode(await request.read(), type=Question)
+        question = msgspec.msgpack.decode(await request.read(), type=StoreQuery)
         return web.Response(body=msgspec.msgpack.encode(answers.here(spec, question)))
 
     return [

@@ -9,7 +9,7 @@ import msgspec
 
 from ottla.client import Client, OttlaError, Producer, TopicExists
 
-from ..event_time import Newest
+from ..event_time import MaxEventTime
 from .entries import LOADING, NEWEST, PROGRAM, STORE, SUFFIX, WorkerEntry
 
 log = logging.getLogger("ottla.streams")
@@ -33,7 +33,7 @@ class Announcer:
         client: Client,
         describe: Callable[[], WorkerEntry],
         stores: Mapping[str, str],
-        news: Callable[[], Mapping[str, Newest]] = dict,
+        news: Callable[[], Mapping[str, MaxEventTime]] = dict,
     ) -> None:
         self._news = news
         self._client = client

@@ -8,7 +8,7 @@ from ottla.client import GroupConsumer
 
 from ..engine import Engine
 from ..graph import Graph
-from ..state.engine import StateEngine
+from ..state.engine import TransactionalEngine
 from .entries import FORMAT, LOADING, RUNNING, STANDBY, TaskEntry, WorkerEntry, reachable, this_network
 from .programs import program_of
 
@@ -25,7 +25,7 @@ class Description:
         self._program = program_of(graph)
 
     def entry(
-        self, engine: Engine | StateEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
+        self, engine: Engine | TransactionalEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
     ) -> WorkerEntry:
         """Return the present entry. ``standbys`` are the tasks of which this worker has a copy."""
         lags: Counter[tuple[str, int]] = Counter()
@@ -48,8 +48,8 @@ class Description:
         )
 
 
-def _state(engine: Engine | StateEngine, place: tuple[str, int]) -> str:
-    if not isinstance(engine, StateEngine):
+def _state(engine: Engine | TransactionalEngine, place: tuple[str, int]) -> str:
+    if not isinstance(engine, TransactionalEngine):
         return RUNNING
     task = engine.tasks.get(place)
     return RUNNING if task is not None and task.is_loaded else LOADING

@@ -7,7 +7,7 @@ import msgspec
 
 from ottla.client import Client, ConsumerRecord, OttlaError
 
-from ..event_time import InputProgress, Newest
+from ..event_time import InputProgress, MaxEventTime
 from .entries import NEWEST, PROGRAM, STANDBY, STORE, SUFFIX, UnitProgram, WorkerEntry
 
 log = logging.getLogger("ottla.streams")
@@ -15,14 +15,14 @@ log = logging.getLogger("ottla.streams")
 PAUSE_S = 1.0
 
 
-class Roster:
+class WorkerRegistry:
     """The entries of all workers of an application, the newest last, what each store means, and the newest program."""
 
     def __init__(self) -> None:
         self.entries: dict[bytes, WorkerEntry] = {}
         self.stores: dict[str, str] = {}
         self.program: tuple[UnitProgram, ...] = ()
-        self.newest: dict[str, Newest] = {}  # as it was written last
+        self.newest: dict[str, MaxEventTime] = {}  # as it was written last
         self.progress = InputProgress()  # also with what this worker has seen
 
     def take(self, record: ConsumerRecord[bytes, bytes]) -> None:
@@ -37,7 +37,7 @@ class Roster:
                 )
             elif record.key.startswith(NEWEST):
                 topic = record.key.removeprefix(NEWEST).decode()
-                self.newest[topic] = msgspec.json.decode(record.value or b"", type=Newest)
+                self.newest[topic] = msgspec.json.decode(record.value or b"", type=MaxEventTime)
                 self.progress.note(topic, self.newest[topic])
             elif record.key == PROGRAM:
                 self.program = msgspec.json.decode(record.value or b"", type=tuple[UnitProgram, ...])
@@ -60,7 +60,7 @@ class Roster:
         tasks = (task for entry in self.entries.values() for task in entry.tasks)
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
 
-    def news(self, *, with_times: bool) -> dict[str, Newest]:
+    def news(self, *, with_times: bool) -> dict[str, MaxEventTime]:
         """Return the input topics of which the roster does not say yet whether they are live, or their newest time."""
         known = {topic: self.newest.get(topic) for topic in self.progress.newest}
         return {
@@ -86,9 +86,9 @@ async def read_roster(client: Client, app: str) -> list[WorkerEntry]:
     return list((await read_whole(client, app)).entries.values())
 
 
-async def read_whole(client: Client, app: str) -> Roster:
+async def read_whole(client: Client, app: str) -> WorkerRegistry:
     """Return the present roster, which is empty before the first worker has run. Raises OttlaError."""
-    roster = Roster()
+    roster = WorkerRegistry()
     if app + SUFFIX in {topic.name for topic in await client.admin.list_topics(current=True)}:
         async with client.consumer(app + SUFFIX) as consumer:
             async for record in consumer.read_to_end():

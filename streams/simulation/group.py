@@ -13,22 +13,22 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from ottla.client import OttlaError
+from ottla.client.records import TopicPartitionKey
 
 from ..app import App
 from ..engine import Engine
 from ..event_time import InputProgress
-from ..queries.answers import Answers
+from ..queries.answers import QueryService
 from ..queries.asking import Queries
-from ..queries.questions import Part, Question
+from ..queries.questions import QueryResult, StoreQuery
 from ..resources import Resource
-from ..rows import Place
 from ..schedules import run_together
-from ..state.engine import StateEngine
+from ..state.engine import TransactionalEngine
 from ..state.internal_topics import internal_configs
 from ..state.storage import Storages
-from ..state.task import StateTask
-from ..steps.topic_limits import Limits, TopicLimits
-from .memory import MemoryInputs, MemoryLedger, MemoryOutputs, Topics
+from ..state.task import StatefulTask
+from ..steps.topic_limits import RecordLimits, TopicLimits
+from .memory import MemoryInputs, MemoryOutputs, MemoryTopics, MemoryTransactionalIO
 
 TICK_S, TURNS = 0.01, 5
 """How much time passes between two looks at busy workers, and turns of the event loop in which none passes."""
@@ -36,23 +36,25 @@ CRASH_STEPS_MAX = 20
 """Most turns of the event loop between a call of ``crash`` and the crash."""
 
 
-class Member:
+class SimulatedWorker:
     """One worker. ``units`` has its tasks, by unit and partition number."""
 
-    def __init__(self, app: App, topics: Topics, storages: Storages, progress: InputProgress) -> None:
+    def __init__(self, app: App, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
         self._topics = topics
         self._outputs = MemoryOutputs(topics)
         self._resources = AsyncExitStack()
-        self.units: set[Place] = set()
+        self.units: set[TopicPartitionKey] = set()
         self.committed_drops: Counter[tuple[str, str]] = Counter()
         self.running: asyncio.Task[None] | None = None
         self.inputs: MemoryInputs
-        self.engine: Engine | StateEngine
+        self.engine: Engine | TransactionalEngine
         if app.is_transactional:
-            self.inputs = ledger = MemoryLedger(topics, app.graph.topics, self._note_commit)
+            self.inputs = ledger = MemoryTransactionalIO(topics, app.graph.topics, self._note_commit)
             partitions = dict.fromkeys(app.graph.topics, topics.partitions)
-            self.engine = StateEngine(app, ledger, partitions, topics.now_ms, storages, is_test=True, progress=progress)
+            self.engine = TransactionalEngine(
+                app, ledger, partitions, topics.now_ms, storages, is_test=True, progress=progress
+            )
         else:
             self.inputs = MemoryInputs(topics, self._note_commit)
             self.engine = Engine(app, self.inputs, self._outputs, is_test=True)
@@ -84,18 +86,18 @@ class Member:
         self.engine.lose(list(self.engine.tasks))
         await self.stop()
 
-    def _places(self, units: Iterable[Place]) -> list[Place]:
+    def _places(self, units: Iterable[TopicPartitionKey]) -> list[TopicPartitionKey]:
         topics = self._app.graph.units
         return [(topic, number) for unit, number in sorted(units) for topic in topics[unit]]
 
-    def assign(self, units: set[Place]) -> None:
+    def assign(self, units: set[TopicPartitionKey]) -> None:
         """Begin these tasks."""
         self.units |= units
         self.inputs.assign(self._places(units))
-        if isinstance(self.engine, StateEngine):
+        if isinstance(self.engine, TransactionalEngine):
             self.engine.assign(self._places(units))
 
-    async def revoke(self, units: set[Place]) -> None:
+    async def revoke(self, units: set[TopicPartitionKey]) -> None:
         """Commit and end these tasks."""
         places = self._places(units)
         if isinstance(self.engine, Engine):  # it would begin a task anew for a record that it reads meanwhile
@@ -118,11 +120,11 @@ def _forget(resource: Resource[Any], opened: object) -> None:
     del resource.opened[next(index for index, each in enumerate(resource.opened) if each is opened)]
 
 
-class Group:
+class SimulatedGroup:
     """All workers of a test. ``configs`` has settings by topic, and ``queries`` reads the stores."""
 
     def __init__(
-        self, topics: Topics, size: int, storages: Storages, configs: Mapping[str, Mapping[str, object]]
+        self, topics: MemoryTopics, size: int, storages: Storages, configs: Mapping[str, Mapping[str, object]]
     ) -> None:
         self._topics = topics
         self._configs = configs
@@ -131,7 +133,7 @@ class Group:
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
         self._app: App | None = None
         self._progress = InputProgress()  # as the roster has it on a cluster
-        self.members: list[Member] = []
+        self.members: list[SimulatedWorker] = []
         self.queries = Queries("")
 
     async def start(self, app: App) -> None:
@@ -139,7 +141,7 @@ class Group:
         self._create_topics(app)
         self._serve_queries(app)
         while len(self.members) < self._size:
-            self.members.append(Member(app, self._topics, self._storages, self._progress))
+            self.members.append(SimulatedWorker(app, self._topics, self._storages, self._progress))
             await self.members[-1].start()
         units = [(unit, number) for unit in app.graph.units for number in range(self._topics.partitions)]
         if self._size > 1:
@@ -156,7 +158,7 @@ class Group:
         topics, graph = self._topics, app.graph
         own = internal_configs(graph)
         for name in (*own, *self._configs):
-            topics.limits[name] = Limits.of({**own.get(name, {}), **self._configs.get(name, {})})
+            topics.limits[name] = RecordLimits.of({**own.get(name, {}), **self._configs.get(name, {})})
         app.limits = TopicLimits(topics.limits, topics.now_ms)
 
     async def stop(self) -> None:
@@ -183,7 +185,7 @@ class Group:
         """Wait until the workers have handled all input. Raises the error of one that has failed."""
         await self._until_handled()
         for member in self.members:
-            if isinstance(member.engine, StateEngine):
+            if isinstance(member.engine, TransactionalEngine):
                 member.engine.refresh()
         await self._until_handled()
 
@@ -215,7 +217,7 @@ class Group:
         self._app = app
         if app is not None:
             partitions = dict.fromkeys(app.graph.topics, self._topics.partitions)
-            answers = Answers(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
+            answers = QueryService(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
             self.queries = Queries(app.name)
             self.queries.answers.append(answers)
             app.answers.append(answers)
@@ -228,12 +230,17 @@ class Group:
         return [answers.decoded(spec, entry) for entry in found.entries]
 
     @property
-    def tasks(self) -> Mapping[Place, StateTask]:
+    def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
         """See LocalTasks.tasks."""
         engines = (member.engine for member in self.members)
-        return {place: task for each in engines if isinstance(each, StateEngine) for place, task in each.tasks.items()}
+        return {
+            place: task
+            for each in engines
+            if isinstance(each, TransactionalEngine)
+            for place, task in each.tasks.items()
+        }
 
-    async def ask(self, store: str, unit: str, question: Question) -> list[Part]:
+    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
         """See RemoteTasks.ask. All tasks are local."""
         return []
 

@@ -18,17 +18,18 @@ from ottla.client import (
 from ottla.client.produce.batch import smallest_batch_bytes
 from ottla.client.produce.encoded_columns import OutgoingColumns, encode_columns
 from ottla.client.produce.encoding import header_list
+from ottla.client.records import TopicPartitionKey
 
 from ..names import check_name
-from ..rows import Batch, Headers, Origin, Place, Rows, batches_of
-from ..state.committed import Change
-from ..state.storage import Bounds
-from ..steps.topic_limits import Limits
+from ..rows import Headers, InputBatch, InputRecordOrigin, Rows, batches_of
+from ..state.committed import EntryChange
+from ..state.storage import ChangelogBounds
+from ..steps.topic_limits import RecordLimits
 
-DEFAULTS = Limits()
+DEFAULTS = RecordLimits()
 
 
-class Topics:
+class MemoryTopics:
     """Topics in memory, and what the application has committed.
 
     ``batch`` is the largest number of records of one read. Reads and commits take up to ``latency_s``.
@@ -39,14 +40,14 @@ class Topics:
     ) -> None:
         self.partitions = partitions
         self.batch = batch
-        self.limits: dict[str, Limits] = {}  # of topics that do not have the cluster's defaults
+        self.limits: dict[str, RecordLimits] = {}  # of topics that do not have the cluster's defaults
         self._latency_s = latency_s
         self.now_ms = now_ms
         self.chance = chance
-        self.logs: defaultdict[Place, list[Origin]] = defaultdict(list)
+        self.logs: defaultdict[TopicPartitionKey, list[InputRecordOrigin]] = defaultdict(list)
         self.kinds: dict[tuple[str, int, int], tuple[type, type]] = {}  # of keys and values, by place and offset
         self.markers: set[tuple[str, int, int]] = set()  # the offsets at which a transaction ends
-        self.committed: dict[Place, int] = {}
+        self.committed: dict[TopicPartitionKey, int] = {}
         self.appended = asyncio.Event()
 
     def check(self, topic: str, encoded: Rows, partition: int | None, *, is_future_allowed: bool = False) -> None:
@@ -82,7 +83,7 @@ class Topics:
         headers: Headers,
         time_ms: int | None,
         number: int | None = None,
-    ) -> Origin:
+    ) -> InputRecordOrigin:
         """Store a record in a partition: the given one, or that of its key, or any one."""
         if number is None:
             number = self.chance.randrange(self.partitions) if key is None else partition_for_key(key, self.partitions)
@@ -94,7 +95,7 @@ class Topics:
         self.wake()
         return record
 
-    def records(self, topic: str, number: int, begin: int) -> list[Origin]:
+    def records(self, topic: str, number: int, begin: int) -> list[InputRecordOrigin]:
         """Return the records of a partition from an offset on, as a consumer gets them."""
         return [record for record in self.logs[topic, number][begin:] if record[:3] not in self.markers]
 
@@ -115,19 +116,19 @@ class MemoryInputs:
     ``on_commit`` is called whenever a commit has taken effect.
     """
 
-    def __init__(self, topics: Topics, on_commit: Callable[[], None]) -> None:
+    def __init__(self, topics: MemoryTopics, on_commit: Callable[[], None]) -> None:
         self._topics = topics
         self._on_commit = on_commit
-        self._positions: dict[Place, int] = {}
-        self._paused: set[Place] = set()
+        self._positions: dict[TopicPartitionKey, int] = {}
+        self._paused: set[TopicPartitionKey] = set()
         self.is_cut = False
 
-    def assign(self, places: Iterable[Place]) -> None:
+    def assign(self, places: Iterable[TopicPartitionKey]) -> None:
         """Read these partitions, too."""
         self._positions.update({place: self._topics.committed.get(place, 0) for place in places})
         self._topics.wake()
 
-    def revoke(self, places: Iterable[Place]) -> None:
+    def revoke(self, places: Iterable[TopicPartitionKey]) -> None:
         """Read these partitions no longer."""
         for place in places:
             self._positions.pop(place, None)
@@ -138,11 +139,11 @@ class MemoryInputs:
         """Whether everything was read."""
         return all(position == len(self._topics.logs[place]) for place, position in self._positions.items())
 
-    def _ready(self) -> list[Place]:
+    def _ready(self) -> list[TopicPartitionKey]:
         logs = self._topics.logs
         return [place for place, at in self._positions.items() if place not in self._paused and at < len(logs[place])]
 
-    async def read(self) -> Sequence[Batch]:
+    async def read(self) -> Sequence[InputBatch]:
         """See Inputs.read."""
         topics = self._topics
         while not (ready := self._ready()):
@@ -155,20 +156,20 @@ class MemoryInputs:
         self._positions[place] += len(records)
         return batches_of(records)
 
-    def is_at_end(self, place: Place) -> bool:
+    def is_at_end(self, place: TopicPartitionKey) -> bool:
         """See Ledger.is_at_end."""
         return self._positions.get(place) == len(self._topics.logs[place])
 
-    def pause(self, place: Place) -> None:
+    def pause(self, place: TopicPartitionKey) -> None:
         """See Inputs.pause."""
         self._paused.add(place)
 
-    def resume(self, place: Place) -> None:
+    def resume(self, place: TopicPartitionKey) -> None:
         """See Inputs.resume."""
         self._paused.discard(place)
         self._topics.wake()
 
-    async def commit(self, offsets: Mapping[Place, int]) -> None:
+    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
         """See Inputs.commit."""
         if not self.is_cut:
             self._topics.committed.update(offsets)
@@ -178,7 +179,7 @@ class MemoryInputs:
 class MemoryOutputs:
     """Writes to the topics. Records are stored at once, as by a fast cluster."""
 
-    def __init__(self, topics: Topics) -> None:
+    def __init__(self, topics: MemoryTopics) -> None:
         self._topics = topics
         self.is_cut = False
 
@@ -203,15 +204,15 @@ class MemoryOutputs:
         """See AcknowledgedOutputs.stored."""
 
 
-class MemoryLedger(MemoryInputs):
+class MemoryTransactionalIO(MemoryInputs):
     """Inputs and outputs in transactions: all of one counts, or nothing."""
 
-    def __init__(self, topics: Topics, names: Sequence[str], on_commit: Callable[[], None]) -> None:
+    def __init__(self, topics: MemoryTopics, names: Sequence[str], on_commit: Callable[[], None]) -> None:
         super().__init__(topics, on_commit)
         self.changelogs = MemoryChangelogs(topics)
         self._names = names
         self._sent: list[tuple[str, Rows, Rows, int | None]] = []
-        self._up_to: Mapping[Place, int] = {}
+        self._up_to: Mapping[TopicPartitionKey, int] = {}
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         """See Outputs.send."""
@@ -225,12 +226,12 @@ class MemoryLedger(MemoryInputs):
         """See Ledger.partitions."""
         return dict.fromkeys(self._names, self._topics.partitions)
 
-    def consumed_up_to(self, positions: Mapping[Place, int]) -> None:
+    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
         """See TransactionOutputs.consumed_up_to."""
         self._up_to = positions
 
     @asynccontextmanager
-    async def begin(self) -> "AsyncIterator[MemoryLedger]":
+    async def begin(self) -> "AsyncIterator[MemoryTransactionalIO]":
         """See Ledger.begin."""
         self._sent.clear()
         try:
@@ -252,7 +253,7 @@ class MemoryLedger(MemoryInputs):
             self._on_commit()
         await asyncio.sleep(0)  # the worker may crash before it knows
 
-    async def follow(self, topic: str) -> AsyncIterator[Sequence[Batch]]:
+    async def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
         """See Ledger.follow."""
         read = dict.fromkeys(range(self._topics.partitions), 0)
         is_first = True
@@ -272,16 +273,16 @@ class MemoryLedger(MemoryInputs):
 class MemoryChangelogs:
     """Reads changelogs. See ``Changelogs``."""
 
-    def __init__(self, topics: Topics) -> None:
+    def __init__(self, topics: MemoryTopics) -> None:
         self._topics = topics
 
-    async def bounds(self, topic: str, partition: int) -> Bounds:
+    async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         """See Changelogs.bounds."""
-        return Bounds(topic, 0, len(self._topics.logs[topic, partition]))
+        return ChangelogBounds(topic, 0, len(self._topics.logs[topic, partition]))
 
     async def read(
         self, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         """See Changelogs.read."""
         while begin < end:
             await asyncio.sleep(0)

@@ -6,8 +6,8 @@ from typing import Protocol
 
 from ottla.client import Client
 
-from .committed import Change
-from .storage import Bounds
+from .committed import EntryChange
+from .storage import ChangelogBounds
 
 CHUNK = 2_000
 PAUSE_S = 0.05
@@ -16,10 +16,12 @@ PAUSE_S = 0.05
 class Changelogs(Protocol):
     """The changelogs of an application."""
 
-    async def bounds(self, topic: str, partition: int) -> Bounds:
+    async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         """Return the present offsets of a partition, once no transaction of its former worker is open."""
 
-    def read(self, topic: str, partition: int, begin: int, end: int) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    def read(
+        self, topic: str, partition: int, begin: int, end: int
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         """Yield the records between two offsets in parts, each with the offset up to which it goes. Ends at ``end``."""
 
 
@@ -35,7 +37,7 @@ class ClusterChangelogs:
             self._topic_ids[topic] = str((await self._client.admin.describe_topic(topic)).topic_id)
         return self._topic_ids[topic]
 
-    async def bounds(self, topic: str, partition: int) -> Bounds:
+    async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         """See Changelogs.bounds."""
         only, at_end = [partition], "latest"  # so that nothing is fetched
         everything = self._client.consumer(topic, partitions=only, start=at_end, isolation="read_uncommitted")
@@ -44,20 +46,22 @@ class ClusterChangelogs:
         async with self._client.consumer(topic, partitions=only, start=at_end) as consumer:
             while (await consumer.end_offsets())[partition] < end:  # noqa: ASYNC110 - the cluster tells nobody
                 await asyncio.sleep(PAUSE_S)
-        return Bounds(await self._topic_id(topic), start, end)
+        return ChangelogBounds(await self._topic_id(topic), start, end)
 
-    async def ends(self, topic: str) -> Mapping[int, Bounds]:
+    async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:
         """Return the present offsets of all partitions, without records of open transactions. Raises OttlaError."""
         topic_id = await self._topic_id(topic)
         async with self._client.consumer(topic, start="latest") as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
-        return {number: Bounds(topic_id, starts[number], end) for number, end in ends.items() if number in starts}
+        return {
+            number: ChangelogBounds(topic_id, starts[number], end) for number, end in ends.items() if number in starts
+        }
 
     async def read(
         self, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         """See Changelogs.read."""
-        some: list[Change] = []
+        some: list[EntryChange] = []
         if begin < end:
             async with self._client.consumer(topic, partitions=[partition], start=begin) as consumer:
                 async for record in consumer.read_to_end({partition: end}):

@@ -19,15 +19,24 @@ from typing import Any
 import msgspec
 
 from ..event_time import AHEAD_MS, NEVER
-from ..repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, Mark, channel_of, known_watermark, read_mark
-from ..rows import Batch
+from ..repartition import (
+    MARK,
+    NONE_PENDING,
+    ORDER,
+    ORDER_TIMES,
+    WatermarkRecord,
+    channel_of,
+    known_watermark,
+    read_mark,
+)
+from ..rows import InputBatch
 from ..steps.topic_limits import with_event_times
 from .store import Store
 
 PART_BYTES = 256 * 1024
 
-Row = tuple[Any, ...]
-"""A record: its key for the merge, its channel's rank, the five columns of a Batch, and the three of a TimedBatch."""
+ChannelRow = tuple[Any, ...]
+"""A record: its key for the merge, its channel's rank, the five columns of a InputBatch, and the three of a TimedBatch."""
 KEY, RANK, OFFSET, TIME, WATERMARK, WRITTEN = 0, 1, 2, 3, 7, 9
 by_key, by_offset = itemgetter(KEY), itemgetter(OFFSET)
 
@@ -40,7 +49,7 @@ class Chunk:
 
     __slots__ = ("at", "first_offset", "parts", "rows", "sent_ms")
 
-    def __init__(self, rows: list[Row], first_offset: int, sent_ms: int) -> None:
+    def __init__(self, rows: list[ChannelRow], first_offset: int, sent_ms: int) -> None:
         self.rows = rows
         self.first_offset = first_offset
         self.sent_ms = sent_ms
@@ -49,7 +58,7 @@ class Chunk:
 
 
 class Channel:
-    """The records of one task before the topic that wait, and its progress behind them. See ``Mark``."""
+    """The records of one task before the topic that wait, and its progress behind them. See ``WatermarkRecord``."""
 
     __slots__ = ("chunks", "complete_ms", "name", "pending_ms", "rank", "time_ms")
 
@@ -61,7 +70,7 @@ class Channel:
         self.chunks: deque[Chunk] = deque()
 
     @property
-    def head(self) -> Row:
+    def head(self) -> ChannelRow:
         """The first record that waits."""
         chunk = self.chunks[0]
         return chunk.rows[chunk.at]
@@ -125,7 +134,7 @@ class Channels:
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
-    def without_marks(self, batch: Batch) -> Batch:
+    def without_marks(self, batch: InputBatch) -> InputBatch:
         """Note the marks of a topic whose order does not matter, and return its records."""
         batch = with_event_times(batch)
         if not any(batch.headers):
@@ -137,11 +146,11 @@ class Channels:
             else:
                 kept.append(index)
                 headers.append(some[1:] if some and some[0][0] == ORDER else some)
-        return Batch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
+        return InputBatch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
 
-    def add(self, batch: Batch, read_ms: int) -> bool:
+    def add(self, batch: InputBatch, read_ms: int) -> bool:
         """Put records into their channels. Returns whether a mark says that its task has sent records."""
-        found: dict[bytes, tuple[Channel, list[Row]]] = {}  # since the last mark of each channel
+        found: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}  # since the last mark of each channel
         has_sent, size, unpack, before_ms = False, ORDER_TIMES.size, ORDER_TIMES.unpack_from, self.watermark_ms
         sane_max_ms = read_ms + AHEAD_MS
         for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
@@ -172,7 +181,7 @@ class Channels:
             self._save_time(channel)
         return has_sent
 
-    def _note_mark(self, mark: Mark) -> None:
+    def _note_mark(self, mark: WatermarkRecord) -> None:
         channel = self._channel(mark.channel)
         channel.time_ms = max(channel.time_ms, mark.time_ms)
         channel.complete_ms, channel.pending_ms = mark.complete_ms, mark.pending_ms
@@ -246,5 +255,5 @@ def _key(channel: Channel, first_offset: int, part: int = 0) -> bytes:
     return msgspec.msgpack.encode((channel.name, first_offset, part))
 
 
-def _row(rank: int, fields: Sequence[Any]) -> Row:
+def _row(rank: int, fields: Sequence[Any]) -> ChannelRow:
     return fields[0], rank, *fields[1:5], tuple(map(tuple, fields[5])), *fields[6:]

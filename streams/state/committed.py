@@ -4,11 +4,11 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
-Change = tuple[bytes | None, bytes | None]
+EntryChange = tuple[bytes | None, bytes | None]
 """A key and its new value, as a record of the changelog. A value of None removes the key."""
 
 
-class Committed(Protocol):
+class CommittedEntries(Protocol):
     """The committed entries of a store. Keys and values are encoded."""
 
     entry_bytes: float
@@ -28,15 +28,15 @@ class Committed(Protocol):
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first entries from one key up to, but without, another one, in order."""
 
-    def load(self, records: Iterable[Change]) -> None:
+    def load(self, records: Iterable[EntryChange]) -> None:
         """Apply records of the changelog."""
 
-    def commit(self, records: Sequence[Change]) -> None:
+    def commit(self, records: Sequence[EntryChange]) -> None:
         """Apply the task's own changes, which it is likely to read again."""
 
 
-class Dictionary:
-    """The committed entries of a store in memory. See ``Committed``."""
+class MemoryEntries:
+    """The committed entries of a store in memory. See ``CommittedEntries``."""
 
     entry_bytes = 0.0
 
@@ -45,11 +45,11 @@ class Dictionary:
         self._order: list[bytes] | None = None  # the sorted keys, until one comes or goes
 
     def get(self, key: bytes) -> bytes | None:
-        """See Committed.get."""
+        """See CommittedEntries.get."""
         return self._data.get(key)
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
-        """See Committed.prefetch."""
+        """See CommittedEntries.prefetch."""
 
     def _sorted(self) -> list[bytes]:
         if self._order is None:
@@ -63,15 +63,15 @@ class Dictionary:
         return len(self._data)
 
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """See Committed.read."""
+        """See CommittedEntries.read."""
         if end == begin + b"\0":  # a single key
             return [(begin, self._data[begin])] if begin in self._data else []
         keys = self._sorted()
         first = bisect_left(keys, begin)
         return [(key, self._data[key]) for key in keys[first : first + limit] if end is None or key < end]
 
-    def load(self, records: Iterable[Change]) -> None:
-        """See Committed.load."""
+    def load(self, records: Iterable[EntryChange]) -> None:
+        """See CommittedEntries.load."""
         for key, value in records:
             if key is None:
                 continue

@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from .identity import usable
-from .on_disk import Memory
+from .on_disk import StoreCache
 from .task_file import TaskFile
 
 BOOT = Path("/proc/sys/kernel/random/boot_id")
@@ -18,12 +18,12 @@ UNUSED_S = 7 * 86_400
 """A file that was not written for so long probably belongs to a task that other workers have now."""
 
 
-Files = Callable[[str, int], TaskFile]
+OpenTaskFile = Callable[[str, int], TaskFile]
 """Returns the file of a task, given by its unit and partition number."""
 
 
 @contextmanager
-def store_files(directory: Path, memory: Memory, now_ms: Callable[[], int]) -> Iterator[Files]:
+def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) -> Iterator[OpenTaskFile]:
     """Open the directory, which only one worker may use. Raises OTTLA-DATA-UNUSABLE.
 
     The files are not synced while they are in use. So if the machine has stopped meanwhile, they are deleted.

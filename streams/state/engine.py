@@ -12,20 +12,21 @@ from math import inf
 from typing import Any, Protocol
 
 from ottla.client import OttlaError, TransactionAborted
+from ottla.client.records import TopicPartitionKey
 
 from ..app import App
 from ..event_time import InputProgress, TimeContext
-from ..joins.everywhere import WholeTable
+from ..joins.everywhere import GlobalTable
 from ..outputs import Outputs
-from ..rows import Batch, Place, Rows
+from ..rows import InputBatch, Rows
 from ..steps.counts import Counts
-from ..steps.failures import Failures
-from ..steps.step import TaskParts
+from ..steps.failures import FailureHandler
+from ..steps.step import TaskContext
 from .changelog import Changelogs
 from .inbox import Inbox
 from .storage import Storages, in_memory
 from .store import Store
-from .task import StateTask, TaskInputs
+from .task import StatefulTask, TaskInputs
 
 log = logging.getLogger("ottla.streams")
 
@@ -50,23 +51,23 @@ class TransactionOutputs(Outputs, Protocol):
     async def room(self) -> None:
         """Wait until there is room for more records."""
 
-    def consumed_up_to(self, positions: Mapping[Place, int]) -> None:
+    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
         """Say which records were read, but belong to a later transaction: those from these offsets on."""
 
 
-class Ledger(Protocol):
+class TransactionalIO(Protocol):
     """The source of a worker's records, and the target of its transactions."""
 
-    async def read(self) -> Sequence[Batch]:
+    async def read(self) -> Sequence[InputBatch]:
         """Return the next records, with one batch for each partition. Waits for at least one."""
 
-    def is_at_end(self, place: Place) -> bool:
+    def is_at_end(self, place: TopicPartitionKey) -> bool:
         """Whether all records of a partition were read, as far as is known."""
 
-    def pause(self, place: Place) -> None:
+    def pause(self, place: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
 
-    def resume(self, place: Place) -> None:
+    def resume(self, place: TopicPartitionKey) -> None:
         """Undo ``pause``."""
 
     def begin(self) -> AbstractAsyncContextManager[TransactionOutputs]:
@@ -82,7 +83,7 @@ class Ledger(Protocol):
     async def partitions(self) -> Mapping[str, int]:
         """Return the present number of partitions by topic. Raises ConfigError if the stores no longer fit them."""
 
-    def follow(self, topic: str) -> AsyncIterator[Sequence[Batch]]:
+    def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
         """Yield all records of a topic: first those that are there, then nothing once, then new ones for ever."""
 
 
@@ -111,7 +112,7 @@ class _Current:
         self._outputs = None
 
 
-class StateEngine:
+class TransactionalEngine:
     """Runs the tasks of one worker, with exactly one effect of each record.
 
     ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the place
@@ -123,7 +124,7 @@ class StateEngine:
     def __init__(
         self,
         app: App,
-        ledger: Ledger,
+        ledger: TransactionalIO,
         partitions: Mapping[str, int],
         now_ms: Callable[[], int],
         storages: Storages = in_memory,
@@ -149,23 +150,23 @@ class StateEngine:
         self._are_marks_wanted = False
         self._marked_ms = 0
         self._current = _Current()
-        self._reading: asyncio.Task[Sequence[Batch]] | None = None
+        self._reading: asyncio.Task[Sequence[InputBatch]] | None = None
         self._news = asyncio.Event()
-        self._read: list[Batch] = []  # what was read before ``lose``, and is not in an inbox yet
+        self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
         self._leaving = 0  # calls of ``give_up`` that wait
         self._is_hurried = False
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
         self._has_lost = False  # whether results of a task that is gone wait for the commit
         self._ticked_s = -inf
-        self._owned: set[Place] = set()
-        self._paused: set[Place] = set()
-        self._inboxes: dict[Place, Inbox] = {}
-        self.tasks: dict[Place, StateTask] = {}  # by unit and partition number
+        self._owned: set[TopicPartitionKey] = set()
+        self._paused: set[TopicPartitionKey] = set()
+        self._inboxes: dict[TopicPartitionKey, Inbox] = {}
+        self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by unit and partition number
         self.counts: dict[str, Counts] = {}
-        self._whole = {topic: WholeTable(spec) for topic, spec in self._graph.whole.items()}
+        self._whole = {topic: GlobalTable(spec) for topic, spec in self._graph.whole.items()}
         self._following: list[asyncio.Task[None]] = []
         self.is_ending = False
-        self.large: set[Place] = set()  # the tasks with large stores that this worker had at its end
+        self.large: set[TopicPartitionKey] = set()  # the tasks with large stores that this worker had at its end
 
     async def _follow_partitions(self) -> None:
         """Abort the transaction if an input has grown, so that the steps are made anew and wait for its new tasks."""
@@ -176,7 +177,7 @@ class StateEngine:
 
     # --- the group ---------------------------------------------------------------------------------------------------
 
-    def assign(self, places: Collection[Place]) -> None:
+    def assign(self, places: Collection[TopicPartitionKey]) -> None:
         """Begin the tasks whose partitions all belong to this worker now."""
         self._owned.update((topic, number) for topic, number in places)
         for topic, number in places:
@@ -186,11 +187,11 @@ class StateEngine:
                 storage = self._storages(unit, number)
                 may_have_more = partial(self._may_have_more, number)
                 inputs = TaskInputs(self._inbox((unit, number)), may_have_more, self._senders, self._progress)
-                task = StateTask(self._graph, unit, number, self._make_parts, storage, inputs)
+                task = StatefulTask(self._graph, unit, number, self._make_parts, storage, inputs)
                 self.tasks[unit, number] = task
                 task.start(self._ledger.changelogs, self._news.set)
 
-    async def give_up(self, places: Collection[Place]) -> None:
+    async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
         """End the tasks of these partitions after the open transaction, because other workers get them."""
         self._leaving += 1  # no transaction begins meanwhile
         self._is_hurried = True
@@ -201,7 +202,7 @@ class StateEngine:
         finally:
             self._leaving -= 1
 
-    def lose(self, places: Collection[Place]) -> None:
+    def lose(self, places: Collection[TopicPartitionKey]) -> None:
         """Drop the tasks of these partitions, because other workers may already have them."""
         self._drop_read(places)
         for topic, number in places:
@@ -215,7 +216,7 @@ class StateEngine:
                 task.drop()
                 self._news.set()
 
-    def _drop_read(self, places: Collection[Place]) -> None:
+    def _drop_read(self, places: Collection[TopicPartitionKey]) -> None:
         """Forget what was just read of these partitions. If they come back, it comes again."""
         reading = self._reading
         if reading is not None and reading.done() and not reading.cancelled() and reading.exception() is None:
@@ -224,11 +225,11 @@ class StateEngine:
             self._news.set()  # so that the rest is taken
         self._read = [batch for batch in self._read if batch.place not in places]
 
-    def _make_parts(self, stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskParts:
+    def _make_parts(self, stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:
         app = self._app
-        return TaskParts(
+        return TaskContext(
             self._current,
-            Failures(self._current, app.dead_letters, self.counts, app.limits),
+            FailureHandler(self._current, app.dead_letters, self.counts, app.limits),
             app.on_error,
             self._news.set,
             self.counts,
@@ -242,7 +243,7 @@ class StateEngine:
             whole=self._whole,
         )
 
-    def _inbox(self, place: Place) -> Inbox:
+    def _inbox(self, place: TopicPartitionKey) -> Inbox:
         if place not in self._inboxes:
             self._inboxes[place] = Inbox(self._units[place[0]])
         return self._inboxes[place]
@@ -395,7 +396,7 @@ class StateEngine:
         due_ms = min((due_ms for steps in ready if (due_ms := steps.due_ms) is not None), default=None)
         return None if due_ms is None else max(TICK_S, (due_ms - self._now_ms()) / 1000)
 
-    def _has_handled_all(self, place: Place, topic: str) -> bool:
+    def _has_handled_all(self, place: TopicPartitionKey, topic: str) -> bool:
         return not self._inbox(place).counts[topic] and not self._may_have_more(place[1], topic)
 
     def _tick(self) -> None:
@@ -493,7 +494,7 @@ class StateEngine:
                     return
                 await asyncio.sleep(0)  # let reading go on
 
-    def _handle_some(self, place: Place, task: StateTask) -> bool:
+    def _handle_some(self, place: TopicPartitionKey, task: StatefulTask) -> bool:
         """Let a task handle its next records. Returns False if there are none."""
         if not task.is_loaded or task.steps.is_full:
             return False
@@ -514,10 +515,10 @@ class StateEngine:
                 self._ledger.resume((topic, task.number))
         return True
 
-    def _loaded(self) -> list[StateTask]:
+    def _loaded(self) -> list[StatefulTask]:
         return [task for task in self.tasks.values() if task.is_loaded]
 
-    def _check(self, task: StateTask) -> None:
+    def _check(self, task: StatefulTask) -> None:
         if task.must_start_again:
             raise TransactionAborted(f"the file of {task.unit}-{task.number} is damaged, so it is restored.")
         if task.steps.failures.stopped is not None:

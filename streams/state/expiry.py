@@ -12,7 +12,7 @@ from typing import Any
 
 from ..event_time import NEVER
 from ..rows import Rows
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from .store import Store, StoreSpec
 
 WRITE_TIMES = "-ttl"
@@ -114,7 +114,7 @@ class ExpiryStep(Step):
     changes_values = False
     is_undoable = is_repeatable = True
 
-    def __init__(self, name: str, parts: TaskParts, spec: StoreSpec) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, parts)
         expiry = parts.store(spec).expiry
         assert expiry is not None

@@ -14,7 +14,7 @@ from ottla.client import OttlaError
 DEFAULT_DIRECTORY = "ottla-streams"
 
 
-class Identity(NamedTuple):
+class WorkerIdentity(NamedTuple):
     """The name of a worker, and the directory for its stores."""
 
     name: str
@@ -22,7 +22,7 @@ class Identity(NamedTuple):
 
 
 @contextmanager
-def worker_identity(directory: Path, app: str) -> Iterator[Identity]:
+def worker_identity(directory: Path, app: str) -> Iterator[WorkerIdentity]:
     """Claim the first identity in a directory that no running worker uses. Raises OTTLA-DATA-UNUSABLE."""
     home = directory / quote(app, safe="")
     with usable(home):
@@ -37,7 +37,7 @@ def worker_identity(directory: Path, app: str) -> Iterator[Identity]:
                 name = uuid.uuid4().hex
                 file.write(name)
                 file.flush()
-        yield Identity(f"{app}-{name}", home / f"worker-{number}-stores")
+        yield WorkerIdentity(f"{app}-{name}", home / f"worker-{number}-stores")
 
 
 def _claimed(path: Path) -> IO[str] | None:

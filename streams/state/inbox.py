@@ -3,7 +3,9 @@
 from collections import deque
 from collections.abc import Sequence
 
-from ..rows import Batch, Place
+from ottla.client.records import TopicPartitionKey
+
+from ..rows import InputBatch
 
 
 class Unread:
@@ -14,7 +16,7 @@ class Unread:
 
     __slots__ = ("at", "batch", "keys", "read_ms", "written")
 
-    def __init__(self, batch: Batch, read_ms: int) -> None:
+    def __init__(self, batch: InputBatch, read_ms: int) -> None:
         self.batch = batch
         self.read_ms = read_ms
         self.at = 0
@@ -29,12 +31,12 @@ class Inbox:
         self.queues: dict[str, deque[Unread]] = {topic: deque() for topic in topics}
         self.counts = dict.fromkeys(topics, 0)
 
-    def add(self, batch: Batch, now_ms: int) -> None:
+    def add(self, batch: InputBatch, now_ms: int) -> None:
         """Append records that were read."""
         self.queues[batch.topic].append(Unread(batch, now_ms + 1))
         self.counts[batch.topic] += len(batch.offsets)
 
-    def take(self, topic: str, records_max: int) -> Batch:
+    def take(self, topic: str, records_max: int) -> InputBatch:
         """Remove and return the next records of a topic, all of one batch."""
         first = self.queues[topic][0]
         size = len(first.batch.offsets)
@@ -44,7 +46,7 @@ class Inbox:
         self.counts[topic] -= first.at - begin
         return first.batch if first.at - begin == size else first.batch.part(begin, first.at)
 
-    def unhandled(self, number: int) -> dict[Place, int]:
+    def unhandled(self, number: int) -> dict[TopicPartitionKey, int]:
         """Return the first offset here of each partition. ``number`` is that of the task."""
         return {(topic, number): queue[0].batch.offsets[queue[0].at] for topic, queue in self.queues.items() if queue}
 

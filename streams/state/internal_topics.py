@@ -12,9 +12,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
+from ottla.client.records import TopicPartitionKey
 
 from ..graph import Graph
-from ..rows import Place
 from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")
@@ -32,7 +32,7 @@ WATCH_S = 5.0
 """How often a worker asks for the numbers of partitions."""
 
 
-class Layout(NamedTuple):
+class InternalTopicLayout(NamedTuple):
     """The number of partitions that each topic has or gets, and by topic why the application cannot run with them."""
 
     counts: dict[str, int]
@@ -50,12 +50,12 @@ def internal_configs(graph: Graph) -> dict[str, Mapping[str, object]]:
     return {**dict.fromkeys(graph.passages, PASSAGE), **dict.fromkeys(graph.changelogs, CHANGELOG)}
 
 
-def layout_of(graph: Graph, present: Mapping[str, int]) -> Layout:
+def layout_of(graph: Graph, present: Mapping[str, int]) -> InternalTopicLayout:
     """Return the layout of an application. ``present`` has the topics that exist, with their numbers of partitions.
 
     A new internal topic gets as many partitions as the other topics of its unit, or else as the largest input.
     """
-    layout = Layout({}, {})
+    layout = InternalTopicLayout({}, {})
     most = max((present.get(topic, 1) for topic in graph.topics if topic not in graph.passages), default=1)
     for unit, topics in graph.units.items():
         changelogs = [changelog for changelog, topic in graph.changelogs.items() if graph.unit_of(topic) == unit]
@@ -142,7 +142,7 @@ class PartitionWatch:
             await self._refresh(self._keyed_inputs)
         return self.counts
 
-    def usable(self, places: Collection[Place]) -> list[Place]:
+    def usable(self, places: Collection[TopicPartitionKey]) -> list[TopicPartitionKey]:
         """Return those of the assigned partitions that a task can handle. For the others ``run`` soon raises."""
         if any(number >= self.counts[topic] for topic, number in places):
             self._is_due.set()
@@ -161,11 +161,11 @@ class PartitionWatch:
             self.counts = layout_of(self._graph, counts).checked()
 
 
-Committed = Callable[[], Awaitable[Mapping[Any, int | None]]]
+ReadCommittedOffsets = Callable[[], Awaitable[Mapping[Any, int | None]]]
 """Returns the group's committed offsets of this worker's partitions."""
 
 
-async def trim_forever(client: Client, graph: Graph, committed: Committed) -> None:
+async def trim_forever(client: Client, graph: Graph, committed: ReadCommittedOffsets) -> None:
     """Delete the records of passages that are handled, as nothing else limits these topics. Runs until cancelled."""
     done: dict[tuple[str, int], int] = {}
     while graph.passages:

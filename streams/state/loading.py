@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable
 
 from .changelog import Changelogs
-from .committed import Change
-from .storage import Bounds, Storage
+from .committed import EntryChange
+from .storage import ChangelogBounds, TaskStorage
 from .store import StoreSpec
 
 FEW_RECORDS = 10_000
@@ -13,23 +13,23 @@ TIMES = b"times"
 """The key of the record with a task's event times, in the changelog of a store that depends on them."""
 
 
-class Loading:
+class StoreRestorer:
     """The way of one store through one partition of its changelog. ``apply`` applies records to the store."""
 
     def __init__(
-        self, spec: StoreSpec, number: int, storage: Storage, apply: Callable[[Iterable[Change]], None]
+        self, spec: StoreSpec, number: int, storage: TaskStorage, apply: Callable[[Iterable[EntryChange]], None]
     ) -> None:
         self.topic = spec.changelog
         self._spec = spec
         self._number = number
         self._storage = storage
         self._apply = apply
-        self.bounds: Bounds | None = None
+        self.bounds: ChangelogBounds | None = None
         self.position: int | None = None
         self.times: bytes | None = None
         self.is_over = False
 
-    async def go_on(self, changelogs: Changelogs, bounds: Bounds) -> None:
+    async def go_on(self, changelogs: Changelogs, bounds: ChangelogBounds) -> None:
         """Read what is missing, unless ``is_over`` is set meanwhile. Raises OttlaError."""
         self.bounds = bounds
         if self.position is None:

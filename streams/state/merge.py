@@ -23,20 +23,20 @@ from typing import NamedTuple
 
 from ..event_time import NEVER, InputProgress, not_ahead
 from ..repartition import NONE_PENDING
-from ..rows import Batch, TimedBatch
+from ..rows import InputBatch, TimedBatch
 from ..task import Task
-from .channels import KEY, OFFSET, RANK, WATERMARK, WRITTEN, Channels, Row, by_key
+from .channels import KEY, OFFSET, RANK, WATERMARK, WRITTEN, ChannelRow, Channels, by_key
 from .inbox import Inbox, Unread
 
-Position = tuple[int, int, int]
+MergePosition = tuple[int, int, int]
 """A place in the order: a time, the rank of a topic, and that of a channel."""
-LAST: Position = 1 << 63, 0, 0
+LAST: MergePosition = 1 << 63, 0, 0
 
 
 class _Head(NamedTuple):
     """The first record of an input, which had reached the task's topic by ``arrived_ms``."""
 
-    position: Position
+    position: MergePosition
     written_ms: int
     topic: str
     arrived_ms: int
@@ -46,12 +46,12 @@ class _Turn(NamedTuple):
     """The records to handle next: those of a topic before ``bound`` that were written before ``written_ms``."""
 
     topic: str
-    bound: Position = LAST
+    bound: MergePosition = LAST
     written_ms: int = LAST[0]
     reads: bool = False  # the repartition topic is only divided into its channels
 
 
-class Merge:
+class InputMerger:
     """Feeds a task from its inbox. ``channels`` has the repartition topics among its topics.
 
     ``may_have_more`` tells whether a topic has records that are not in the inbox. Nothing waits for channels that
@@ -182,7 +182,7 @@ class Merge:
                 unread.written = list(map(max, unread.keys, unread.written))
         return unread
 
-    def _limit(self, heads: Sequence[_Head]) -> tuple[Position, str]:
+    def _limit(self, heads: Sequence[_Head]) -> tuple[MergePosition, str]:
         """Return the first position at which a channel without records may still send one, and its topic."""
         found, arrived_ms = (LAST, ""), max([head.arrived_ms for head in heads], default=NEVER)
         for topic, channels in self._channels.items():
@@ -199,7 +199,7 @@ class Merge:
                     found = min(found, ((max(channel.time_ms, channel.pending_ms), 0, channel.rank), topic))
         return found
 
-    def _turn_among(self, heads: Sequence[_Head], limit: Position) -> _Turn | None:
+    def _turn_among(self, heads: Sequence[_Head], limit: MergePosition) -> _Turn | None:
         tables = [head for head in heads if head.topic in self._tables]
         streams = [head for head in heads if head.topic not in self._tables]
         first = streams[0] if streams and streams[0].position < limit else None
@@ -268,7 +268,7 @@ class Merge:
         end = search(first.keys, turn.bound[0], first.at)
         return bisect_left(first.written, turn.written_ms, first.at, end) - first.at
 
-    def _merged(self, channels: Channels, turn: _Turn, records_max: int) -> Batch:
+    def _merged(self, channels: Channels, turn: _Turn, records_max: int) -> InputBatch:
         """Remove and return the records of a repartition topic that have their turn, in order."""
         rank = self._ranks[turn.topic]
         waiting = [channel for channel in channels.all if channel.chunks]
@@ -276,7 +276,7 @@ class Merge:
         bound = min([turn.bound, *((each.chunks[0].rows[-1][KEY], rank, each.rank + 1) for each in waiting)])
         if turn.written_ms != LAST[0]:
             records_max = min(records_max, 100)  # a table's turn may come soon
-        rows: list[Row] = []
+        rows: list[ChannelRow] = []
         for channel in waiting:
             chunk = channel.chunks[0]
             search = bisect_right if (rank, channel.rank) < bound[1:] else bisect_left
@@ -292,5 +292,5 @@ class Merge:
                 channels.remove(channel, counts[channel.rank])
         # The watermark at a record is the smallest among those of the records from there on, here and in the channels.
         watermarks = list(accumulate(reversed(columns[WATERMARK]), min, initial=channels.watermark_ms))[:0:-1]
-        batch = Batch._make((turn.topic, self._number, *columns[OFFSET:WATERMARK]))
+        batch = InputBatch._make((turn.topic, self._number, *columns[OFFSET:WATERMARK]))
         return TimedBatch.of(batch, watermarks, *columns[WATERMARK + 1 :])

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from .committed import Change
+from .committed import EntryChange
 
 if TYPE_CHECKING:
     from .task_file import TaskFile
@@ -22,7 +22,7 @@ BEFORE_ALL = 0
 _UNKNOWN: Any = object()
 
 
-class Memory:
+class StoreCache:
     """The memory for the stores of a worker. Each quarter has a purpose of its own.
 
     They are for changes since the last commit, for committed changes that no file has yet, and for two generations of
@@ -58,13 +58,13 @@ class Memory:
                 file.write()
 
 
-class OnDisk:
+class DiskEntries:
     """The committed values of a store in a table of a file. See ``Committed``.
 
     There are two generations of values in memory. When the young one is full, it becomes the old one.
     """
 
-    def __init__(self, file: "TaskFile", table: str, memory: Memory) -> None:
+    def __init__(self, file: "TaskFile", table: str, memory: StoreCache) -> None:
         self._file = file
         self._table = table
         self._memory = memory
@@ -132,20 +132,20 @@ class OnDisk:
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
-    def load(self, records: Iterable[Change]) -> None:
+    def load(self, records: Iterable[EntryChange]) -> None:
         """See Committed.load."""
         self._young.clear()
         self._old.clear()
         self._fall_behind(list(records))
 
-    def commit(self, records: Sequence[Change]) -> None:
+    def commit(self, records: Sequence[EntryChange]) -> None:
         """See Committed.commit."""
         before = len(self._young)
         self._young.update(records)
         self._memory.use((len(self._young) - before) * self.entry_bytes)
         self._fall_behind(records)
 
-    def _fall_behind(self, records: Sequence[Change]) -> None:
+    def _fall_behind(self, records: Sequence[EntryChange]) -> None:
         before = len(self._behind)
         self._behind.update(records)
         self._memory.fall_behind(len(records), (len(self._behind) - before) * self.entry_bytes)

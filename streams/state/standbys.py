@@ -9,16 +9,17 @@ from itertools import count
 from pathlib import Path
 
 from ottla.client import Client, OttlaError
+from ottla.streams.assignor import TaskKey
 
-from ..assignor import Told, evened
+from ..assignor import WorkerSubscription, evened
 from ..graph import Graph
 from ..roster.entries import RUNNING, STANDBY, WorkerEntry
-from ..roster.reading import Roster
+from ..roster.reading import WorkerRegistry
 from .changelog import ClusterChangelogs
-from .directory import Files
-from .storage import Storage
+from .directory import OpenTaskFile
+from .storage import TaskStorage
 from .store import StoreSpec
-from .task_copy import TaskCopy
+from .task_copy import StandbyTask
 
 log = logging.getLogger("ottla.streams")
 
@@ -27,7 +28,6 @@ LOOK_S = 2.0
 """How often the copies get new changes. The new worker of a task reads the rest."""
 LOOKS_FOR_MEMBERS = 5
 """The worker asks at least every so many times which others are alive."""
-Task = tuple[str, int]
 
 
 class Standbys:
@@ -40,12 +40,12 @@ class Standbys:
         self,
         client: Client,
         graph: Graph,
-        roster: Roster,
+        roster: WorkerRegistry,
         worker: str,
         copies: int,
-        files: Files,
-        own: Callable[[], Container[Task]],
-        fetch: Callable[[Task, Path], Awaitable[bool]],
+        files: OpenTaskFile,
+        own: Callable[[], Container[TaskKey]],
+        fetch: Callable[[TaskKey, Path], Awaitable[bool]],
         now_ms: Callable[[], int],
     ) -> None:
         self._client = client
@@ -63,12 +63,12 @@ class Standbys:
             if (topic := graph.changelogs.get(spec.changelog)) is not None:
                 self._specs[graph.unit_of(topic)].append(spec)
         self._members: set[str | None] = set()
-        self._copies: dict[Task, TaskCopy] = {}
-        self._coming: set[Task] = set()
-        self._asked: set[Task] = set()
+        self._copies: dict[TaskKey, StandbyTask] = {}
+        self._coming: set[TaskKey] = set()
+        self._asked: set[TaskKey] = set()
 
     @property
-    def ready(self) -> Collection[Task]:
+    def ready(self) -> Collection[TaskKey]:
         """The tasks that could begin here at once."""
         return {task for task, copy in self._copies.items() if copy.complete_ms is not None}
 
@@ -87,12 +87,12 @@ class Standbys:
             return None
         return copy.read(store, spans, limit), max(1, self._now_ms() - copy.complete_ms)
 
-    def storage(self, unit: str, number: int) -> Storage:
+    def storage(self, unit: str, number: int) -> TaskStorage:
         """Return the place for the stores of a task that this worker gets now. See ``Storages``."""
         self._stop((unit, number))
         return self._files(unit, number)
 
-    def _stop(self, task: Task) -> None:
+    def _stop(self, task: TaskKey) -> None:
         if (copy := self._copies.pop(task, None)) is not None:
             copy.stop()
 
@@ -136,7 +136,7 @@ class Standbys:
             if task in others and task not in wanted:
                 self._stop(task)
         for task in wanted - self._copies.keys():
-            self._copies[task] = TaskCopy(self._specs[task[0]], task[1], self._files(*task))
+            self._copies[task] = StandbyTask(self._specs[task[0]], task[1], self._files(*task))
 
     async def _go_on(self) -> None:
         units = {unit for unit, _ in self._copies}
@@ -148,14 +148,14 @@ class Standbys:
                 await copy.go_on(self._changelogs, ends, now_ms, partial(self._fetch, task))
 
 
-def standbys_of(task: Task, owner: str, workers: Iterable[str], copies: int) -> list[str]:
+def standbys_of(task: TaskKey, owner: str, workers: Iterable[str], copies: int) -> list[str]:
     """Return the workers that copy a task. They take turns, so that all get some."""
     others = sorted(worker for worker in workers if worker != owner)
     turn = task[1] % max(1, len(others))
     return (others[turn:] + others[:turn])[:copies]
 
 
-def coming_to(worker: str, alive: Iterable[WorkerEntry]) -> set[Task]:
+def coming_to(worker: str, alive: Iterable[WorkerEntry]) -> set[TaskKey]:
     """Return the tasks of others that a worker should get, so that all have as many."""
     entries = {entry.worker: entry for entry in alive}
     if worker not in entries:
@@ -166,5 +166,5 @@ def coming_to(worker: str, alive: Iterable[WorkerEntry]) -> set[Task]:
         for task in entry.tasks
         if task.state != STANDBY
     }
-    target = evened({name: Told(entry.program) for name, entry in sorted(entries.items())}, holders)
+    target = evened({name: WorkerSubscription(entry.program) for name, entry in sorted(entries.items())}, holders)
     return {task for task, name in target.items() if name == worker and holders[task] != worker}

@@ -4,9 +4,9 @@ from typing import Any
 
 from ..errors import MissingKey, OnError
 from ..rows import Record, Rows
-from ..steps.operations import KEY_BY, MAP, PROCESS, Function
+from ..steps.operations import KEY_BY, MAP, PROCESS, UserFunction
 from ..steps.plain import PlainStep
-from ..steps.step import TaskParts
+from ..steps.step import TaskContext
 from .codecs import ExactCodec, plain_key
 from .folds import Fold
 from .store import StoreSpec
@@ -23,7 +23,7 @@ class FoldStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
+        parts: TaskContext,
         spec: StoreSpec,
         fold: Fold,
         on_error: OnError | None = None,
@@ -57,7 +57,12 @@ class ProcessStep(PlainStep):
     is_undoable = True
 
     def __init__(
-        self, name: str, parts: TaskParts, function: Function, specs: tuple[StoreSpec, ...], on_error: OnError | None
+        self,
+        name: str,
+        parts: TaskContext,
+        function: UserFunction,
+        specs: tuple[StoreSpec, ...],
+        on_error: OnError | None,
     ) -> None:
         stores = [parts.store(spec) for spec in specs]
         super().__init__(name, parts, PROCESS, lambda record: function(record, *stores), on_error)
@@ -75,7 +80,7 @@ class KeyEncodeStep(PlainStep):
 
     is_stateless = is_undoable = is_repeatable = True
 
-    def __init__(self, name: str, parts: TaskParts, codec: ExactCodec) -> None:
+    def __init__(self, name: str, parts: TaskContext, codec: ExactCodec) -> None:
         super().__init__(name, parts, KEY_BY, lambda key: None if key is None else codec.encode(key))
         self._codec = codec
 
@@ -95,7 +100,7 @@ class KeyRestoreStep(PlainStep):
 
     is_stateless = True
 
-    def __init__(self, name: str, parts: TaskParts, codec: ExactCodec) -> None:
+    def __init__(self, name: str, parts: TaskContext, codec: ExactCodec) -> None:
         super().__init__(name, parts, PROCESS, self._restored)
         self._codec = codec
 

@@ -5,11 +5,11 @@ from typing import NamedTuple, Protocol
 
 from ottla.client import OttlaError
 
-from .committed import Committed, Dictionary
+from .committed import CommittedEntries, MemoryEntries
 from .store import StoreSpec
 
 
-class Bounds(NamedTuple):
+class ChangelogBounds(NamedTuple):
     """The offsets of a changelog's partition. ``topic_id`` differs from that of another topic with the same name."""
 
     topic_id: str
@@ -17,7 +17,7 @@ class Bounds(NamedTuple):
     end: int
 
 
-class Storage(Protocol):
+class TaskStorage(Protocol):
     """The place for the stores of one task."""
 
     failure: OttlaError | None
@@ -26,10 +26,10 @@ class Storage(Protocol):
     def open(self) -> None:
         """Prepare for use. Raises OTTLA-DATA-UNUSABLE."""
 
-    def layer(self, spec: StoreSpec) -> Committed:
+    def layer(self, spec: StoreSpec) -> CommittedEntries:
         """Return the place for the committed values of a store."""
 
-    def begin(self, topic: str, bounds: Bounds) -> int:
+    def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         """Return from which offset on a changelog must be read. What is not in the changelog is deleted here."""
 
     def note(self, topic: str, position: int, times: bytes | None) -> None:
@@ -48,7 +48,7 @@ class Storage(Protocol):
         """End the use. Idempotent."""
 
 
-Storages = Callable[[str, int], Storage]
+Storages = Callable[[str, int], TaskStorage]
 """Returns the place for the stores of a task, given by its unit and partition number."""
 
 
@@ -58,33 +58,33 @@ class MemoryStorage:
     failure: OttlaError | None = None
 
     def open(self) -> None:
-        """See Storage.open."""
+        """See TaskStorage.open."""
 
-    def layer(self, spec: StoreSpec) -> Committed:
-        """See Storage.layer."""
-        return Dictionary()
+    def layer(self, spec: StoreSpec) -> CommittedEntries:
+        """See TaskStorage.layer."""
+        return MemoryEntries()
 
-    def begin(self, topic: str, bounds: Bounds) -> int:
-        """See Storage.begin."""
+    def begin(self, topic: str, bounds: ChangelogBounds) -> int:
+        """See TaskStorage.begin."""
         return bounds.start
 
     def note(self, topic: str, position: int, times: bytes | None) -> None:
-        """See Storage.note."""
+        """See TaskStorage.note."""
 
     def times(self, topic: str) -> bytes | None:
-        """See Storage.times."""
+        """See TaskStorage.times."""
         return None
 
     def save(self) -> None:
-        """See Storage.save."""
+        """See TaskStorage.save."""
 
     def write(self) -> None:
-        """See Storage.write."""
+        """See TaskStorage.write."""
 
     def close(self) -> None:
-        """See Storage.close."""
+        """See TaskStorage.close."""
 
 
-def in_memory(unit: str, number: int) -> Storage:
+def in_memory(unit: str, number: int) -> TaskStorage:
     """Return a place in memory only. See ``Storages``."""
     return MemoryStorage()

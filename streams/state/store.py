@@ -14,10 +14,10 @@ from ottla.client.produce.batch import smallest_batch_bytes
 
 from ..errors import StateRefused, StateTooLarge, StoreUnreadable
 from ..steps.savepoints import Journal
-from ..steps.topic_limits import Limits
+from ..steps.topic_limits import RecordLimits
 from ..values import is_immutable, is_same
 from .codecs import BYTES, MARK, ExactCodec, are_plain_keys, bound_of, plain_key
-from .committed import Change, Committed, Dictionary
+from .committed import CommittedEntries, EntryChange, MemoryEntries
 from .grouped import Grouped
 
 if TYPE_CHECKING:
@@ -91,19 +91,19 @@ class Store(MutableMapping[K, V]):
     returns. A write raises StateRefused for a key or value that the store cannot return unchanged, and StateTooLarge.
     """
 
-    def __init__(self, spec: StoreSpec, committed: Committed | None = None) -> None:
+    def __init__(self, spec: StoreSpec, committed: CommittedEntries | None = None) -> None:
         self.spec = spec
         self.is_changed = False  # whether a key was written or deleted since the last commit
         self.journal = Journal()  # that of the task
         self.expiry: Expiry | None = None
-        self.message_bytes_max = Limits().max_message_bytes  # of the changelog
+        self.message_bytes_max = RecordLimits().max_message_bytes  # of the changelog
         self._key, self._value = spec.codecs[0], spec.framing or spec.codecs[1]
         self._bound = bound_of(spec.value)
         self._has_tagged_keys = isinstance(spec.key, ExactCodec)
-        self._committed = Dictionary() if committed is None else committed
+        self._committed = MemoryEntries() if committed is None else committed
         self._now: dict[bytes, Any] = {}  # since the last commit: bytes, a value on the fast path, or None if deleted
         self._lent: dict[bytes, tuple[Any, bytes]] = {}  # the objects that a function has, and how they are stored
-        self._changes: list[Change] | None = None
+        self._changes: list[EntryChange] | None = None
         self._size: int | None = None  # known after the first call of len
 
     # --- for programs ------------------------------------------------------------------------------------------------
@@ -319,12 +319,12 @@ class Store(MutableMapping[K, V]):
                 return
             self._committed.prefetch(place for place in places if place not in self._now)
 
-    def load(self, records: Iterable[Change]) -> None:
+    def load(self, records: Iterable[EntryChange]) -> None:
         """Apply records of the changelog. A value of None removes the key."""
         self._committed.load(records)
         self._size = None
 
-    def changes(self) -> list[Change]:
+    def changes(self) -> list[EntryChange]:
         """Return the records that bring the changelog from the last commit to the present state."""
         self._settle(True)
         encode = self._value.encode

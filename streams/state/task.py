@@ -10,17 +10,17 @@ from ottla.client import OttlaError
 from ..event_time import InputProgress
 from ..graph import Graph
 from ..outputs import Outputs
-from ..pace import Pace
-from ..repartition import Mark, channel_of
+from ..pace import BatchSizer
+from ..repartition import WatermarkRecord, channel_of
 from ..rows import made_rows
-from ..steps.step import TaskParts
+from ..steps.step import TaskContext
 from ..task import Task
 from .changelog import Changelogs
 from .channels import Channels
 from .inbox import Inbox
-from .loading import FEW_RECORDS, TIMES, Loading
-from .merge import Merge
-from .storage import Storage
+from .loading import FEW_RECORDS, TIMES, StoreRestorer
+from .merge import InputMerger
+from .storage import TaskStorage
 from .store import Store
 
 
@@ -37,7 +37,7 @@ class TaskInputs(NamedTuple):
     progress: InputProgress
 
 
-class StateTask:
+class StatefulTask:
     """The task of one unit and partition number. ``make_parts`` gets its stores and its event times.
 
     After an aborted transaction, ``roll_back`` returns to the state of the last commit.
@@ -48,8 +48,8 @@ class StateTask:
         graph: Graph,
         unit: str,
         number: int,
-        make_parts: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskParts],
-        storage: Storage,
+        make_parts: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskContext],
+        storage: TaskStorage,
         inputs: TaskInputs,
     ) -> None:
         self._inputs = inputs
@@ -57,13 +57,13 @@ class StateTask:
         self._graph = graph
         self._make_parts = make_parts
         self.storage = storage
-        self._loadings: list[Loading] = []
+        self._loadings: list[StoreRestorer] = []
         self._times: dict[str, int] = {}  # as they were committed
         self._marks: dict[str, int] = {}  # the watermarks in the last marks
         self._positions: dict[str, int] = {}  # up to where each changelog is applied, or a little before that
         self._sent: dict[str, int] = {}  # the number of records for each changelog in the open transaction
         self.loading: asyncio.Task[None] | None = None
-        self.pace = Pace(asyncio.get_running_loop().time)
+        self.pace = BatchSizer(asyncio.get_running_loop().time)
         self._begin({})
 
     def _begin(self, stores: dict[str, Store[Any, Any]]) -> None:
@@ -76,7 +76,7 @@ class StateTask:
             store = parts.store(graph.ordered[topic]) if topic in graph.ordered else None
             channels[topic] = Channels(topic, inputs.senders(topic), parts.times, store, parts.now_ms())
         channels = dict(sorted(channels.items()))
-        self.merge = Merge(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
+        self.merge = InputMerger(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
 
     @property
     def stores(self) -> dict[str, Store[Any, Any]]:
@@ -138,7 +138,7 @@ class StateTask:
                     raise
 
     async def _load_store(self, store: Store[Any, Any], changelogs: Changelogs) -> None:
-        loading = Loading(store.spec, self.number, self.storage, store.load)
+        loading = StoreRestorer(store.spec, self.number, self.storage, store.load)
         self._loadings.append(loading)
         await loading.go_on(changelogs, await changelogs.bounds(loading.topic, self.number))
         assert loading.position is not None
@@ -174,7 +174,7 @@ class StateTask:
                 complete_ms, pending_ms = self.merge.progress(now_ms)
                 if topic in parts.ordered and (own_ms := self.steps.pending_ms(topic)) is not None:
                     pending_ms = min(pending_ms, own_ms)
-                mark = Mark(parts.channel, time_ms, complete_ms, pending_ms, now_ms, topic in parts.sent)
+                mark = WatermarkRecord(parts.channel, time_ms, complete_ms, pending_ms, now_ms, topic in parts.sent)
                 rows = made_rows(topic, [None], [None], [now_ms], [mark.headers])
                 for number in range(partitions[topic]):
                     outputs.send(topic, rows, rows, number)

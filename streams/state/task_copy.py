@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 
 from .changelog import ClusterChangelogs
-from .committed import Committed
+from .committed import CommittedEntries
 from .directory import PART
-from .loading import FEW_RECORDS, Loading
-from .storage import Bounds
+from .loading import FEW_RECORDS, StoreRestorer
+from .storage import ChangelogBounds
 from .store import StoreSpec
 from .task_file import TaskFile
 
@@ -15,7 +15,7 @@ Fetch = Callable[[Path], Awaitable[bool]]
 """Copies the file from the worker that has the task. Returns whether that was possible."""
 
 
-class TaskCopy:
+class StandbyTask:
     """Follows the changelogs of a task, beginning with a copy of its worker's file.
 
     ``complete_ms`` is the last time at which nothing was missing, or None.
@@ -25,13 +25,17 @@ class TaskCopy:
         self._specs = specs
         self._number = number
         self._file = file
-        self._loadings: list[Loading] = []
-        self._layers: dict[str, Committed] = {}
+        self._loadings: list[StoreRestorer] = []
+        self._layers: dict[str, CommittedEntries] = {}
         self._is_stopped = self._has_fetched = False
         self.complete_ms: int | None = None
 
     async def go_on(
-        self, changelogs: ClusterChangelogs, ends: Mapping[str, Mapping[int, Bounds]], now_ms: int, fetch: Fetch
+        self,
+        changelogs: ClusterChangelogs,
+        ends: Mapping[str, Mapping[int, ChangelogBounds]],
+        now_ms: int,
+        fetch: Fetch,
     ) -> None:
         """Read new changes. ``ends`` has the ends of the changelogs at ``now_ms``. Raises OttlaError."""
         if not self._loadings:
@@ -46,7 +50,7 @@ class TaskCopy:
                 return
             self._layers = {spec.name: self._file.layer(spec) for spec in self._specs}
             self._loadings = [
-                Loading(spec, self._number, self._file, self._layers[spec.name].load) for spec in self._specs
+                StoreRestorer(spec, self._number, self._file, self._layers[spec.name].load) for spec in self._specs
             ]
         for loading in list(self._loadings):
             bound = ends[loading.topic][self._number]

@@ -15,9 +15,9 @@ from typing import Any
 
 from ottla.client import OttlaError
 
-from .committed import Committed
-from .on_disk import Memory, OnDisk
-from .storage import Bounds
+from .committed import CommittedEntries
+from .on_disk import DiskEntries, StoreCache
+from .storage import ChangelogBounds
 from .store import StoreSpec
 
 FORMAT = 1
@@ -41,7 +41,7 @@ TOMBSTONES_MS = 20 * 3_600_000
 class TaskFile:
     """A place for the stores of one task. See ``Storage``."""
 
-    def __init__(self, path: Path, memory: Memory, now_ms: Callable[[], int]) -> None:
+    def __init__(self, path: Path, memory: StoreCache, now_ms: Callable[[], int]) -> None:
         self.path = path
         self._memory = memory
         self._now_ms = now_ms
@@ -49,7 +49,7 @@ class TaskFile:
         self._topic_ids: dict[str, str] = {}
         self._notes: dict[str, tuple[int, bytes | None]] = {}
         self._readers = 0  # those who copy the file now
-        self.layers: list[OnDisk] = []
+        self.layers: list[DiskEntries] = []
         self.failure: OttlaError | None = None
 
     # --- the file ----------------------------------------------------------------------------------------------------
@@ -180,13 +180,13 @@ class TaskFile:
 
     # --- for the task ------------------------------------------------------------------------------------------------
 
-    def layer(self, spec: StoreSpec) -> Committed:
+    def layer(self, spec: StoreSpec) -> CommittedEntries:
         """See Storage.layer."""
-        layer = OnDisk(self, _table(spec.changelog), self._memory)
+        layer = DiskEntries(self, _table(spec.changelog), self._memory)
         self.layers.append(layer)
         return layer
 
-    def begin(self, topic: str, bounds: Bounds) -> int:
+    def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         """See Storage.begin."""
         self._topic_ids[topic] = bounds.topic_id
         for topic_id, position, noted_ms in self.run(

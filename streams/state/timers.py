@@ -17,9 +17,9 @@ from ottla.client.serializers import FunctionCodec
 from ..errors import OnError
 from ..event_time import NEVER
 from ..rows import Record, Rows, Timer, made_rows
-from ..steps.operations import PROCESS, Function
+from ..steps.operations import PROCESS, UserFunction
 from ..steps.plain import PlainStep
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..values import copied
 from .grouped import ALWAYS
 from .store import Store, StoreSpec
@@ -55,9 +55,9 @@ class TimedProcess(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
-        function: Function,
-        on_time: Function,
+        parts: TaskContext,
+        function: UserFunction,
+        on_time: UserFunction,
         specs: tuple[StoreSpec, ...],
         timers: StoreSpec,
         on_error: OnError | None,
@@ -102,7 +102,7 @@ class TimedProcess(PlainStep):
             self.on_time()  # a record that is out of order may set a timer that is already due
         self._parts.times[self._timers.spec.name] = self.time_ms
 
-    def _handle(self, function: Function, row: Rows) -> None:
+    def _handle(self, function: UserFunction, row: Rows) -> None:
         self._function = function
         self._atomically(self._pass_on_results, row)
         if self._scheduled > self._scheduled_max:
@@ -113,7 +113,7 @@ class TimedProcess(PlainStep):
         if any(results):
             self.pass_on(self._operation.combine(results, row))
 
-    def _call(self, function: Function, record: Record[Any, Any]) -> list[Any]:
+    def _call(self, function: UserFunction, record: Record[Any, Any]) -> list[Any]:
         """Call a function, set the timers among its results, and return the others."""
         assert PROCESS.finish is not None
         results = PROCESS.finish(function(record, *self._stores))
@@ -196,7 +196,7 @@ class WaitingTimer(NamedTuple):
     wall: bool
 
 
-class ShownTimers:
+class TimerView:
     """The timers of a store, for queries. See ``Grouped``."""
 
     what = "timers"

@@ -8,9 +8,9 @@ from itertools import groupby, repeat
 from typing import Any
 
 from ..errors import OnError
-from ..rows import Batch, Rows
-from .operations import Operation
-from .step import Step, TaskParts
+from ..rows import InputBatch, Rows
+from .operations import StepOperation
+from .step import Step, TaskContext
 
 
 class _Call:
@@ -18,7 +18,7 @@ class _Call:
 
     __slots__ = ("argument", "attempts", "batch", "error", "is_done", "result", "row")
 
-    def __init__(self, row: tuple[Any, ...], argument: Any, batch: Batch) -> None:
+    def __init__(self, row: tuple[Any, ...], argument: Any, batch: InputBatch) -> None:
         self.row = row
         self.batch = batch
         self.argument = argument
@@ -38,8 +38,8 @@ class CallStep(Step):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
-        operation: Operation,
+        parts: TaskContext,
+        operation: StepOperation,
         function: Callable[[Any], Awaitable[Any]],
         *,
         concurrency: int,

@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 
-from ..rows import Origin
+from ..rows import InputRecordOrigin
 
 log = logging.getLogger("ottla.streams")
 
@@ -31,7 +31,7 @@ class Counts:
     dropped: Counter[str] = field(default_factory=Counter)
     _logged_s: dict[str, float] = field(default_factory=dict)
 
-    def drop(self, step: str, reason: str, count: int, record: Origin | None, detail: str = "") -> None:
+    def drop(self, step: str, reason: str, count: int, record: InputRecordOrigin | None, detail: str = "") -> None:
         """Count dropped records, and log ``record``, which is one of them."""
         self.dropped[reason] += count
         if self.may_log(reason):

@@ -10,9 +10,9 @@ from ottla.client.serializers import codec_for
 
 from ..errors import ACTIONS, MissingKey, OnError, StepFailed
 from ..outputs import Outputs
-from ..rows import Headers, Origin, made_rows
+from ..rows import Headers, InputRecordOrigin, made_rows
 from .counts import Counts
-from .topic_limits import TIMESTAMP, Limits, TopicLimits
+from .topic_limits import TIMESTAMP, RecordLimits, TopicLimits
 
 log = logging.getLogger("ottla.streams")
 
@@ -28,13 +28,13 @@ class RecordFailed(Exception):
 
 
 class Undoing(Enum):
-    """When ``Failures.handle`` raises RecordFailed. AT_ONCE is for records that are then handled again, one by one."""
+    """When ``FailureHandler.handle`` raises RecordFailed. AT_ONCE is for records that are then handled again, one by one."""
 
     AFTER_ON_ERROR = auto()
     AT_ONCE = auto()
 
 
-class Failures:
+class FailureHandler:
     """Decides about the failed records of one task. After ``stopped`` is set, the task handles nothing more."""
 
     def __init__(
@@ -51,7 +51,9 @@ class Failures:
         self.stopped: StepFailed | None = None
         self.undoing: Undoing | None = None
 
-    def handle(self, step: str, record: Origin, error: Exception, on_error: OnError, attempts: int = 1) -> None:
+    def handle(
+        self, step: str, record: InputRecordOrigin, error: Exception, on_error: OnError, attempts: int = 1
+    ) -> None:
         """Do what ``on_error`` says about a record for which a step has failed."""
         if self.undoing is Undoing.AT_ONCE:
             raise RecordFailed
@@ -77,7 +79,9 @@ class Failures:
         if self.undoing is not None and not isinstance(error, MissingKey):
             raise RecordFailed
 
-    def bury(self, step: str, record: Origin, kind: str, message: str, attempts: int, trace: str = "") -> None:
+    def bury(
+        self, step: str, record: InputRecordOrigin, kind: str, message: str, attempts: int, trace: str = ""
+    ) -> None:
         """Send the original record to the topic of dead letters. The first headers are those of Kafka Streams."""
         about: dict[str, object] = {
             "__streams.errors.exception": kind,
@@ -110,7 +114,9 @@ class Failures:
         self._outputs.send(self._dead_letters, rows, rows)
 
 
-def _fitted(record: Origin, about: dict[str, object], limits: Limits) -> tuple[bytes | None, bytes | None, Headers]:
+def _fitted(
+    record: InputRecordOrigin, about: dict[str, object], limits: RecordLimits
+) -> tuple[bytes | None, bytes | None, Headers]:
     """Return the key, value and headers of a dead letter, with as much as its topic accepts.
 
     The stack trace is left out first. If that is not enough, the letter only says where its record is.

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 from ..rows import Record, Rows, Timer
 from ..values import IMMUTABLE, copied
 
-Function = Callable[[Any], Any]
+UserFunction = Callable[[Any], Any]
 
 
-class Operation(NamedTuple):
+class StepOperation(NamedTuple):
     """One kind of step. ``combine`` makes the next rows from a function's results and the rows that it got.
 
     ``finish`` is applied to each result at once, so that errors in it belong to its record. With ``whole``, the
@@ -19,7 +19,7 @@ class Operation(NamedTuple):
 
     name: str
     combine: Callable[[Sequence[Any], Rows], Rows]
-    finish: Function | None = None
+    finish: UserFunction | None = None
     whole: bool = False
 
 
@@ -77,10 +77,10 @@ def _listed(results: Iterable[Any] | None) -> list[Any]:
     return list(map(copied, results))
 
 
-MAP = Operation("map", _mapped)
-TIME = Operation("time", _timed)
-FILTER = Operation("filter", _filtered, finish=bool)
-KEY_BY = Operation("key_by", _rekeyed)
-FOR_EACH = Operation("for_each", _seen)
-FLAT_MAP = Operation("flat_map", _flattened, finish=_listed)
-PROCESS = Operation("process", _processed, finish=_listed, whole=True)
+MAP = StepOperation("map", _mapped)
+TIME = StepOperation("time", _timed)
+FILTER = StepOperation("filter", _filtered, finish=bool)
+KEY_BY = StepOperation("key_by", _rekeyed)
+FOR_EACH = StepOperation("for_each", _seen)
+FLAT_MAP = StepOperation("flat_map", _flattened, finish=_listed)
+PROCESS = StepOperation("process", _processed, finish=_listed, whole=True)

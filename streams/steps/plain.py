@@ -10,9 +10,9 @@ from typing import Any
 from ..errors import OnError, StoreUnreadable
 from ..rows import Rows
 from .failures import RecordFailed, Undoing
-from .operations import Function, Operation
+from .operations import StepOperation, UserFunction
 from .savepoints import DeferredOutputs
-from .step import Step, TaskParts
+from .step import Step, TaskContext
 
 log = logging.getLogger("ottla.streams")
 
@@ -26,7 +26,12 @@ class PlainStep(Step):
     is_stateless = False
 
     def __init__(
-        self, name: str, parts: TaskParts, operation: Operation, function: Function, on_error: OnError | None = None
+        self,
+        name: str,
+        parts: TaskContext,
+        operation: StepOperation,
+        function: UserFunction,
+        on_error: OnError | None = None,
     ) -> None:
         super().__init__(name, parts)
         if type(self) is PlainStep:

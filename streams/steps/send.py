@@ -12,12 +12,12 @@ from ottla.client.serializers import encoder_for
 
 from ..event_time import NEVER
 from ..repartition import ORDER, ORDER_TIMES
-from ..rows import Headers, Origin, Rows, TimedBatch
-from .operations import MAP, Function
+from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch
+from .operations import MAP, UserFunction
 from .plain import PlainStep
 from .source import WRITTEN, milliseconds, unless_none
-from .step import TaskParts
-from .topic_limits import REPARTITION_TIMESTAMP, TIMESTAMP, Limits
+from .step import TaskContext
+from .topic_limits import REPARTITION_TIMESTAMP, TIMESTAMP, RecordLimits
 
 log = logging.getLogger("ottla.streams")
 
@@ -32,7 +32,7 @@ class SendStep(PlainStep):
     changes_values = False
 
     def __init__(
-        self, name: str, parts: TaskParts, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
+        self, name: str, parts: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
     ) -> None:
         super().__init__(name, parts, MAP, bytes)
         self.topic = topic
@@ -61,7 +61,7 @@ class SendStep(PlainStep):
         limits.warn_of_retention(self.topic, encoded.times)
         self._parts.outputs.send(self.topic, encoded, kept)
 
-    def _accepts_all(self, encoded: Rows, limits: Limits, now_ms: int) -> bool:
+    def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:
         return limits.accepts_all(encoded, now_ms)
 
     def _checked(self, encoded: Rows, rows: Rows) -> tuple[Rows, Rows]:
@@ -84,13 +84,13 @@ class SendStep(PlainStep):
         keys, values, times, headers = zip(*results, strict=True) if results else ((),) * 4
         return Rows(keys, values, times, headers, kept.indices, kept.batch), kept
 
-    def _stamped(self, time_ms: int, headers: Headers, limits: Limits, now_ms: int) -> tuple[int, Headers]:
+    def _stamped(self, time_ms: int, headers: Headers, limits: RecordLimits, now_ms: int) -> tuple[int, Headers]:
         """Return the timestamp and the headers with which a record of this event time is written."""
         if limits.accepts_time(time_ms, now_ms):
             return time_ms, headers
         return now_ms, (*(header for header in headers if header[0] != TIMESTAMP), (TIMESTAMP, b"%d" % time_ms))
 
-    def _note_restamped(self, time_ms: int, record: Origin) -> None:
+    def _note_restamped(self, time_ms: int, record: InputRecordOrigin) -> None:
         self._counts.restamped += 1
         if self._counts.may_log("restamped"):
             log.warning(
@@ -117,7 +117,7 @@ class PassageStep(SendStep):
     """Sends all rows to another task of the application, and notes the watermark that it must know."""
 
     def __init__(
-        self, name: str, parts: TaskParts, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
+        self, name: str, parts: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
     ) -> None:
         super().__init__(name, parts, topic, key, value)
         self._is_ordered = topic in parts.ordered
@@ -155,15 +155,15 @@ class PassageStep(SendStep):
         """See Step.pass_time."""
         self._parts.marks[self.topic] = time_ms
 
-    def _accepts_all(self, encoded: Rows, limits: Limits, now_ms: int) -> bool:
+    def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:
         return not limits.is_log_append_time and limits.accepts_all(encoded, now_ms)
 
-    def _stamped(self, time_ms: int, headers: Headers, limits: Limits, now_ms: int) -> tuple[int, Headers]:
+    def _stamped(self, time_ms: int, headers: Headers, limits: RecordLimits, now_ms: int) -> tuple[int, Headers]:
         if limits.accepts_time(time_ms, now_ms) and not limits.is_log_append_time:
             return time_ms, headers
         return now_ms, (*headers, (REPARTITION_TIMESTAMP, b"%d" % time_ms))
 
-    def _note_restamped(self, time_ms: int, record: Origin) -> None:
+    def _note_restamped(self, time_ms: int, record: InputRecordOrigin) -> None:
         """Count nothing: the next task restores the event time."""
 
 
@@ -180,7 +180,7 @@ def _whole_ms(given: object) -> int:
     return given if type(given) is int else milliseconds(given)
 
 
-def encoder_of(column: Sequence[Any]) -> Function | None:
+def encoder_of(column: Sequence[Any]) -> UserFunction | None:
     """Return the function that encodes keys or values by their types, or None if all of them are bytes or None."""
     kinds = set(map(type, column))
     if kinds <= {bytes, type(None)}:

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.records import why_no_timestamp
 
-from ..event_time import NEVER, PartitionTime
-from ..rows import Batch, Rows, TimedBatch
-from .operations import KEY_BY, MAP, TIME, Function, Operation
+from ..event_time import NEVER, PartitionWatermark
+from ..rows import InputBatch, Rows, TimedBatch
+from .operations import KEY_BY, MAP, TIME, StepOperation, UserFunction
 from .plain import PlainStep
-from .step import Step, TaskParts
+from .step import Step, TaskContext
 
 log = logging.getLogger("ottla.streams")
 
@@ -21,7 +21,7 @@ WRITTEN = "written"
 """The key in a task's times for when its newest input record was written."""
 
 
-class Input(NamedTuple):
+class InputTopic(NamedTuple):
     """The description of a topic that an application reads.
 
     ``time`` returns the event time of a value. A record's time may be up to ``disorder_ms`` before that of an earlier
@@ -44,20 +44,22 @@ class SourceStep(PlainStep):
 
     is_stateless = True
 
-    def __init__(self, name: str, parts: TaskParts, given: Input, *, is_passage: bool = False) -> None:
+    def __init__(self, name: str, parts: TaskContext, given: InputTopic, *, is_passage: bool = False) -> None:
         super().__init__(name, parts, MAP, bytes)
         self.given = given
         self.timed: Sequence[Step] = ()
-        self._decoders: list[tuple[Function, Operation, int]] = []
+        self._decoders: list[tuple[UserFunction, StepOperation, int]] = []
         if given.key is not None:
             self._decoders.append((given.key.decode, KEY_BY, 0))
         if given.value is not None:
             self._decoders.append((given.value.decode, MAP, 1))
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
-        self._time: PartitionTime | None = None
+        self._time: PartitionWatermark | None = None
         if parts.time is not None and not is_passage:
-            self._time = PartitionTime(name, given.topic, given.disorder_ms, parts.time, parts.times, parts.now_ms())
+            self._time = PartitionWatermark(
+                name, given.topic, given.disorder_ms, parts.time, parts.times, parts.now_ms()
+            )
 
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
@@ -74,7 +76,7 @@ class SourceStep(PlainStep):
         else:
             self.pass_on(rows)
 
-    def _with_watermarks(self, time: PartitionTime, rows: Rows) -> TimedBatch:
+    def _with_watermarks(self, time: PartitionWatermark, rows: Rows) -> TimedBatch:
         batch, times = rows.batch, rows.times
         if len(times) < len(batch.offsets):  # some records have failed
             by_index = dict(zip(rows.indices, times, strict=True))
@@ -102,7 +104,7 @@ class SourceStep(PlainStep):
             begin = end
         self.advance(self, watermarks[-1])
 
-    def event_times(self, batch: Batch) -> Sequence[int]:
+    def event_times(self, batch: InputBatch) -> Sequence[int]:
         """Return the event times of records that are not fed yet. ``feed`` reports those that have none."""
         codec, time = self.given.value, self.given.time
         assert time is not None
@@ -122,7 +124,7 @@ class SourceStep(PlainStep):
             self.advance(self, self._time.time_ms)
 
 
-def unless_none(function: Function, column: Sequence[Any]) -> Function:
+def unless_none(function: UserFunction, column: Sequence[Any]) -> UserFunction:
     """Return a function for this column that leaves None as it is. Without a None that is the faster ``function``."""
     if type(None) not in set(map(type, column)):
         return function

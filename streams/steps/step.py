@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, Any, Literal
 from ..errors import OnError, SharedValueChanged
 from ..event_time import AHEAD_MS, NEVER, TimeContext
 from ..outputs import Outputs
-from ..rows import Origin, Rows, TimedBatch
+from ..rows import InputRecordOrigin, Rows, TimedBatch
 from ..values import copied_all
 from .counts import Counts
-from .failures import Failures
+from .failures import FailureHandler
 from .savepoints import Journal
 from .topic_limits import TopicLimits
 
 if TYPE_CHECKING:
-    from ..joins.everywhere import WholeTable
+    from ..joins.everywhere import GlobalTable
     from ..state.store import Store, StoreSpec
 
 
 @dataclass(slots=True)
-class TaskParts:
+class TaskContext:
     """The objects that the steps of one task share.
 
     ``moved`` is called when records that waited in a step have left it. ``is_test`` is set in tests, which look for
@@ -34,7 +34,7 @@ class TaskParts:
     """
 
     outputs: Outputs
-    failures: Failures
+    failures: FailureHandler
     on_error: OnError
     moved: Callable[[], None] = lambda: None
     counts: dict[str, Counts] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class TaskParts:
     channel: str = ""
     ordered: Container[str] = ()
     requested: list[str] = field(default_factory=list)  # the name of the store at each call of ``store``
-    whole: "Mapping[str, WholeTable]" = field(default_factory=dict)
+    whole: "Mapping[str, GlobalTable]" = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
 
@@ -96,7 +96,7 @@ class Step(ABC):
     is_repeatable = False
     """Whether the step leaves its values as they are, and calls no function of the program that may have effects."""
 
-    def __init__(self, name: str, parts: TaskParts) -> None:
+    def __init__(self, name: str, parts: TaskContext) -> None:
         self.name = name
         self.outputs: tuple[Step, ...] = ()
         self.ways = 1
@@ -113,7 +113,7 @@ class Step(ABC):
     def feed(self, rows: Rows) -> None:
         """Handle rows, which are never empty."""
 
-    def dropped(self, reason: str, count: int = 1, record: Origin | None = None, detail: str = "") -> None:
+    def dropped(self, reason: str, count: int = 1, record: InputRecordOrigin | None = None, detail: str = "") -> None:
         """Count and log records that the step drops, for one of ``counts.REASONS``. ``record`` is one of them."""
         self._counts.drop(self.name, reason, count, record, detail)
 

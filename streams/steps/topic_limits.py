@@ -21,7 +21,7 @@ from ottla.client.produce.placement import MAX_MESSAGE_BYTES
 from ottla.client.records import TEN_DIGITS, why_no_timestamp
 from ottla.client.serializers import Unframed
 
-from ..rows import Batch, Headers, Rows
+from ..rows import Headers, InputBatch, Rows
 
 log = logging.getLogger("ottla.streams")
 
@@ -45,10 +45,10 @@ BROKER_DEFAULTS = {
     "log.cleanup.policy": "cleanup.policy",
     "message.max.bytes": "max.message.bytes",
 }
-"""The settings of a broker that are the defaults of the topic settings in ``Limits``."""
+"""The settings of a broker that are the defaults of the topic settings in ``RecordLimits``."""
 
 
-class Limits(NamedTuple):
+class RecordLimits(NamedTuple):
     """What one topic accepts. The defaults are those of a cluster. ``retention_ms`` is None if it keeps old records."""
 
     after_max_ms: int = 3_600_000
@@ -59,7 +59,7 @@ class Limits(NamedTuple):
     retention_ms: int | None = None
 
     @classmethod
-    def of(cls, config: Mapping[str, Any]) -> "Limits":
+    def of(cls, config: Mapping[str, Any]) -> "RecordLimits":
         """Return the limits of a topic with these settings. Raises ValueError."""
         default, policy = cls(), str(config.get("cleanup.policy", "delete"))
         retention_ms = int(config.get("retention.ms", -1))
@@ -126,14 +126,16 @@ def _headers_bytes(headers: Headers) -> int:
 class TopicLimits:
     """The limits of all topics of an application by name, and the wall clock with which they apply."""
 
-    def __init__(self, known: Mapping[str, Limits] | None = None, now_ms: Callable[[], int] | None = None) -> None:
+    def __init__(
+        self, known: Mapping[str, RecordLimits] | None = None, now_ms: Callable[[], int] | None = None
+    ) -> None:
         self.now_ms = now_ms or (lambda: time.time_ns() // 1_000_000)
         self.known = {} if known is None else known
         self._warned: set[str] = set()
 
-    def of(self, topic: str) -> Limits:
+    def of(self, topic: str) -> RecordLimits:
         """Return the limits of a topic."""
-        return self.known.get(topic) or Limits()
+        return self.known.get(topic) or RecordLimits()
 
     def warn_of_retention(self, topic: str, times: Sequence[int]) -> None:
         """Warn once for each topic of records that it will soon delete, because they are older than its retention."""
@@ -148,7 +150,7 @@ class TopicLimits:
             )
 
 
-def with_event_times(batch: Batch) -> Batch:
+def with_event_times(batch: InputBatch) -> InputBatch:
     """Return the records of a repartition topic with the times and headers that they had before it."""
     stamped = [at for at, some in enumerate(batch.headers) if some and some[-1][0] == REPARTITION_TIMESTAMP]
     if not stamped:
@@ -174,7 +176,7 @@ async def broker_settings(client: Client) -> dict[str, str]:
     return {}
 
 
-async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, Limits]:
+async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, RecordLimits]:
     """Return the limits of these topics. Raises OttlaError.
 
     A topic that does not exist yet will have the broker's defaults. Without the permission to describe configs, only
@@ -189,7 +191,7 @@ async def read_limits(client: Client, topics: Iterable[str]) -> dict[str, Limits
             defaults = await broker_settings(client) if defaults is None else defaults
             config = {name: defaults[default] for default, name in BROKER_DEFAULTS.items() if default in defaults}
             config |= own.get(topic, {})
-        limits = Limits.of(config)
+        limits = RecordLimits.of(config)
         if "max.message.bytes" not in own.get(topic, ()):  # the producer knows no larger default of the cluster
             limits = limits._replace(max_message_bytes=min(limits.max_message_bytes, MAX_MESSAGE_BYTES))
         found[topic] = limits

@@ -13,7 +13,7 @@ from ottla.client.administration.permissions import check_permission
 
 from ..app import App
 from ..roster.programs import check_program
-from ..roster.reading import Roster, read_whole
+from ..roster.reading import WorkerRegistry, read_whole
 from ..state.internal_topics import internal_configs, layout_of
 from ..state.loading import TIMES
 from ..state.store import StoreSpec
@@ -30,7 +30,7 @@ START_READ_S = 5.0
 """How long a worker's start waits for offsets and records, whose partitions may have no leader."""
 
 
-class Refusal(NamedTuple):
+class StartRefusal(NamedTuple):
     """A reason for which a worker does not start. ``what`` and ``name`` identify the store or topic at fault."""
 
     what: str
@@ -49,7 +49,7 @@ def trimmed_hint(app: App) -> str:
 
 async def check_start(client: Client, app: App, transactional_id: str) -> None:
     """Raise the first reason for which a worker cannot start, or log what else was found and record its formats."""
-    checks = Checks(client, app, transactional_id, START_VALUES_MAX)
+    checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
     await checks.run()
     for refusal in checks.refusals:
         raise refusal.error
@@ -58,7 +58,7 @@ async def check_start(client: Client, app: App, transactional_id: str) -> None:
     await record_formats(client, app.graph, checks.roster)
 
 
-class Checks:
+class StartChecks:
     """The checks of one application against a cluster, and their results.
 
     ``values_max`` limits the records that are decoded of each changelog, or is None for all. ``decoded`` has the number
@@ -74,10 +74,10 @@ class Checks:
         self._internal = internal_configs(app.graph) if app.is_transactional else {}
         self._inputs = sorted({*app.graph.topics, *app.graph.whole} - {*app.graph.passages})
         self._configs: dict[str, dict[str, str]] = {}
-        self.roster = Roster()
+        self.roster = WorkerRegistry()
         self.present: dict[str, int] = {}
         self.decoded: dict[str, int] = {}
-        self.refusals: list[Refusal] = []
+        self.refusals: list[StartRefusal] = []
         self.warnings: list[tuple[str, str, str]] = []  # what, its name, and the text
 
     async def run(self) -> None:
@@ -104,7 +104,7 @@ class Checks:
             log.info("%s starts before all its positions and stores are checked: %r", self._app.name, error)
 
     def _refuse(self, what: str, name: str, error: OttlaError, change: str = REFUSED) -> None:
-        self.refusals.append(Refusal(what, name, change, error))
+        self.refusals.append(StartRefusal(what, name, change, error))
 
     def _is_refused(self, *subjects: tuple[str, str]) -> bool:
         return any(refusal[:2] in subjects for refusal in self.refusals)

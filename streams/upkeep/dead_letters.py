@@ -10,10 +10,10 @@ from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicN
 from ..app import App
 from ..client_parts import ProducerOutputs
 from ..repartition import ORDER
-from ..rows import Batch, Origin, Rows, batches_of
+from ..rows import InputBatch, InputRecordOrigin, Rows, batches_of
 from ..steps.counts import Counts
-from ..steps.failures import INCOMPLETE, Failures
-from ..steps.step import Step, TaskParts
+from ..steps.failures import INCOMPLETE, FailureHandler
+from ..steps.step import Step, TaskContext
 from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 from ..task import Task
 
@@ -22,7 +22,7 @@ log = logging.getLogger("ottla.streams")
 PREFIXES = ("__streams.errors.", "ottla.streams.")
 
 
-class DeadLetter(NamedTuple):
+class StepDeadLetter(NamedTuple):
     """A record that a step could not handle. ``record`` is the input record, and ``offset`` that of the letter.
 
     Without ``is_whole``, the letter only says where the record is.
@@ -33,11 +33,11 @@ class DeadLetter(NamedTuple):
     step: str
     error: str
     attempts: int
-    record: Origin
+    record: InputRecordOrigin
     is_whole: bool = True
 
 
-class Retried(NamedTuple):
+class StepRetryResult(NamedTuple):
     """The result of a retry: the dead letters that were handled now, and those that failed again."""
 
     handled: int
@@ -49,7 +49,7 @@ def group_of(app: App) -> str:
     return f"{app.name}-retried"
 
 
-async def waiting_letters(client: Client, app: App) -> list[DeadLetter]:
+async def waiting_letters(client: Client, app: App) -> list[StepDeadLetter]:
     """Return the dead letters that were not retried yet. Raises OttlaError."""
     try:
         group = await client.admin.describe_group(group_of(app))
@@ -66,7 +66,7 @@ async def waiting_letters(client: Client, app: App) -> list[DeadLetter]:
     return [_letter(record) for record in found if record.offset >= done.get((record.topic, record.partition), 0)]
 
 
-def _letter(record: Origin) -> DeadLetter:
+def _letter(record: InputRecordOrigin) -> StepDeadLetter:
     about: dict[str, str] = {}
     for name, content in record.headers:
         for prefix in PREFIXES:
@@ -75,13 +75,13 @@ def _letter(record: Origin) -> DeadLetter:
     headers = tuple(header for header in record.headers if not header[0].startswith(PREFIXES))
     place = about.get("topic", ""), int(about.get("partition", -1)), int(about.get("offset", -1))
     time_ms = int(about["timestamp"]) if about.get("timestamp", "").lstrip("-").isdecimal() else record.timestamp_ms
-    origin: Origin = ConsumerRecord(*place, time_ms, record.key, record.value, headers)
+    origin: InputRecordOrigin = ConsumerRecord(*place, time_ms, record.key, record.value, headers)
     error = f"{about.get('exception', '?')}: {about.get('message', '')}".rstrip(": ")
     step, attempts = about.get("step", ""), int(about.get("attempts", 1))
-    return DeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
+    return StepDeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
 
 
-async def _completed(client: Client, letter: DeadLetter) -> DeadLetter:
+async def _completed(client: Client, letter: StepDeadLetter) -> StepDeadLetter:
     """Return a letter with its whole record, if its topic still has that. Raises OttlaError."""
     topic, partition, offset = letter.record[:3]
     if letter.is_whole or offset < 0:
@@ -100,7 +100,7 @@ async def _completed(client: Client, letter: DeadLetter) -> DeadLetter:
     return letter._replace(record=record._replace(headers=headers), is_whole=True)
 
 
-async def retry(client: Client, app: App, step: str | None = None) -> Retried:
+async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
     """Send the waiting dead letters, or those of one step, through their step again.
 
     Their results and the note that they were retried are one transaction. Letters that fail again are new dead letters.
@@ -113,7 +113,7 @@ async def retry(client: Client, app: App, step: str | None = None) -> Retried:
     if gone:
         log.warning("%d dead letters only refer to records that no topic has any more. They stay.", gone)
     if not chosen:
-        return Retried(0, gone)
+        return StepRetryResult(0, gone)
     app.limits = TopicLimits(await read_limits(client, app.written_topics))
     async with client.transaction(group_of(app)) as transaction:
         outputs = ProducerOutputs(transaction)
@@ -127,16 +127,18 @@ async def retry(client: Client, app: App, step: str | None = None) -> Retried:
             place = app.dead_letters, letter.partition
             done[place] = max(done[place], letter.offset + 1)
         await transaction.commit_offsets(done, group_of(app))
-    return Retried(len(chosen) - failed, failed + gone)
+    return StepRetryResult(len(chosen) - failed, failed + gone)
 
 
-def _send_again(app: App, outputs: ProducerOutputs, letter: DeadLetter) -> None:
+def _send_again(app: App, outputs: ProducerOutputs, letter: StepDeadLetter) -> None:
     kind, _, message = letter.error.partition(": ")
     record = letter.record if letter.is_whole else letter.record._replace(headers=((INCOMPLETE, b"true"),))
-    Failures(outputs, app.dead_letters, None, app.limits).bury(letter.step, record, kind, message, letter.attempts)
+    FailureHandler(outputs, app.dead_letters, None, app.limits).bury(
+        letter.step, record, kind, message, letter.attempts
+    )
 
 
-class _StatelessParts(TaskParts):
+class _StatelessParts(TaskContext):
     """The parts of steps that run outside of the application's workers, and so without its stores."""
 
     def store(self, spec: Any) -> Any:
@@ -155,7 +157,7 @@ class _OncePerLetter(Step):
     A letter has the input record, and does not say which of its parts has failed. The others must not be repeated.
     """
 
-    def __init__(self, step: str, parts: TaskParts, batch: Batch) -> None:
+    def __init__(self, step: str, parts: TaskContext, batch: InputBatch) -> None:
         super().__init__(f"letters for {step}", parts)
         self._step = step
         self._letters = Counter(batch.offsets)
@@ -184,16 +186,16 @@ class _Retry:
         self._outputs = outputs
         self._moved = asyncio.Event()
 
-    async def feed(self, letters: list[DeadLetter]) -> int:
+    async def feed(self, letters: list[StepDeadLetter]) -> int:
         """Handle the letters, and return how many failed again."""
         app = self._app
         counts: dict[str, Counts] = {}
-        by_step: defaultdict[str, list[Origin]] = defaultdict(list)
+        by_step: defaultdict[str, list[InputRecordOrigin]] = defaultdict(list)
         for letter in letters:
             by_step[letter.step].append(letter.record)
         for step, records in by_step.items():
             for batch in batches_of(records):
-                failures = Failures(self._outputs, app.dead_letters, None, app.limits)
+                failures = FailureHandler(self._outputs, app.dead_letters, None, app.limits)
                 parts = _StatelessParts(
                     self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
                 )
@@ -204,7 +206,7 @@ class _Retry:
                     raise guard.refusal
         return sum(count.errors for count in counts.values())
 
-    async def _handle(self, task: Task, batch: Batch) -> None:
+    async def _handle(self, task: Task, batch: InputBatch) -> None:
         task.feed(batch)
         while task.is_busy and task.failures.stopped is None:
             self._moved.clear()

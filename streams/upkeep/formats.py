@@ -14,7 +14,7 @@ from ottla.client import Client, OttlaError, TopicExists
 
 from ..graph import Graph
 from ..roster.entries import STORE, SUFFIX
-from ..roster.reading import Roster
+from ..roster.reading import WorkerRegistry
 
 log = logging.getLogger("ottla.streams")
 
@@ -27,7 +27,7 @@ def _entries(graph: Graph, topic: str) -> list[tuple[str, str, str]]:
     return [(what, f"{what} of {topic}", present) for what, present in formats]
 
 
-def changed_format(graph: Graph, roster: Roster, topic: str) -> str | None:
+def changed_format(graph: Graph, roster: WorkerRegistry, topic: str) -> str | None:
     """Say how this release would misread an internal topic, or return None."""
     for what, name, present in _entries(graph, topic):
         known = roster.stores.get(name)
@@ -36,7 +36,7 @@ def changed_format(graph: Graph, roster: Roster, topic: str) -> str | None:
     return None
 
 
-async def record_formats(client: Client, graph: Graph, roster: Roster) -> None:
+async def record_formats(client: Client, graph: Graph, roster: WorkerRegistry) -> None:
     """Write the formats that the roster lacks. Errors are only logged, since the tasks do not need the roster."""
     entries = (entry for topic in graph.formats for entry in _entries(graph, topic))
     news = {name: present for _, name, present in entries if roster.stores.get(name, "") != present}

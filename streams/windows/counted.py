@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import Any
 
-from ..steps.step import TaskParts
-from .kinds import Counted
-from .ports import Result, WindowKey
+from ..steps.step import TaskContext
+from .kinds import CountedKind
+from .ports import WindowKey, WindowResult
 from .step import ADDED, NO_VALUE, WindowSpec, WindowStep
 
 
@@ -15,7 +15,7 @@ class CountedWindows(WindowStep):
     A window closes with its last record, whatever the time.
     """
 
-    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Counted) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: CountedKind) -> None:
         super().__init__(name, parts, spec, kind)
         self._records = kind.records
 
@@ -33,9 +33,9 @@ class CountedWindows(WindowStep):
             del self._store[window]
         return ADDED
 
-    def _result(self, window: WindowKey) -> Result:
+    def _result(self, window: WindowKey) -> WindowResult:
         first_ms, last_ms, _, state = self._store[window]
-        return Result(window[1], self._fold.result(state), first_ms, last_ms + 1)
+        return WindowResult(window[1], self._fold.result(state), first_ms, last_ms + 1)
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         return [(window, found[1]) for window, found in self._store.items()]

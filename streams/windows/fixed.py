@@ -9,16 +9,16 @@ from typing import Any
 from ..rows import Rows
 from ..state.codecs import are_plain_keys
 from ..steps.source import milliseconds
-from ..steps.step import TaskParts
-from .kinds import Calendar, Fixed, Until
-from .ports import Result, WindowKey
+from ..steps.step import TaskContext
+from .kinds import Calendar, FixedKind, Until
+from .ports import WindowKey, WindowResult
 from .step import ADDED, NO_VALUE, PARTLY_LATE, TOO_LATE, WindowSpec, WindowStep
 
 
 class _KnownEnds(WindowStep):
     """Windows whose end follows from the time in their store key. A later time means a later end."""
 
-    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Fixed | Calendar | Until) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: FixedKind | Calendar | Until) -> None:
         super().__init__(name, parts, spec, kind)
         self._open: dict[int, dict[bytes, Any]] = {}  # the keys of open windows, by time and encoded key
         self._ends: list[tuple[int, int]] = []  # a heap of the ends and these times
@@ -65,9 +65,9 @@ class FixedWindows(_KnownEnds):
     def __init__(
         self,
         name: str,
-        parts: TaskParts,
+        parts: TaskContext,
         spec: WindowSpec,
-        kind: Fixed | Calendar,
+        kind: FixedKind | Calendar,
         starts_of: Callable[[int], Sequence[int]] | None = None,
     ) -> None:
         self._kind = kind
@@ -85,7 +85,7 @@ class FixedWindows(_KnownEnds):
 
     def _add_all(self, rows: Rows) -> bool:
         kind = self._kind
-        if not self._fold.counts or not isinstance(kind, Fixed) or kind.every_ms != kind.size_ms:
+        if not self._fold.counts or not isinstance(kind, FixedKind) or kind.every_ms != kind.size_ms:
             return False
         if not are_plain_keys(self._key_codec, rows.keys):
             return False
@@ -127,9 +127,9 @@ class FixedWindows(_KnownEnds):
             self._changed((start_ms, key), time_ms)
         return outcome
 
-    def _result(self, window: WindowKey) -> Result:
+    def _result(self, window: WindowKey) -> WindowResult:
         start_ms, key = window
-        return Result(key, self._fold.result(self._store[window]), start_ms, self._end_of(start_ms))
+        return WindowResult(key, self._fold.result(self._store[window]), start_ms, self._end_of(start_ms))
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         return [((start_ms, key), max(0, start_ms)) for start_ms, keys in self._open.items() for key in keys.values()]
@@ -142,7 +142,7 @@ def _plus(count: int | None, more: int) -> int:
 class DeadlineWindows(_KnownEnds):
     """Keeps windows whose end is in the values. The store has the first and last time and the state by end and key."""
 
-    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Until) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: Until) -> None:
         self._end = kind.end
         super().__init__(name, parts, spec, kind)
 
@@ -162,9 +162,9 @@ class DeadlineWindows(_KnownEnds):
         self._changed((end_ms, key), last_ms)
         return ADDED
 
-    def _result(self, window: WindowKey) -> Result:
+    def _result(self, window: WindowKey) -> WindowResult:
         first_ms, _, state = self._store[window]
-        return Result(window[1], self._fold.result(state), first_ms, window[0])
+        return WindowResult(window[1], self._fold.result(state), first_ms, window[0])
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         return [

@@ -16,7 +16,7 @@ UNITS = ("day", "week", *MONTHS)
 WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 
 
-class Fixed(NamedTuple):
+class FixedKind(NamedTuple):
     """Windows of one size that begin at multiples of ``every_ms`` since 1970."""
 
     size_ms: int
@@ -53,16 +53,16 @@ class Calendar(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See Fixed.meaning."""
+        """See FixedKind.meaning."""
         first = f" from {WEEKDAYS[self.weekday]}" if self.unit == "week" else ""
         return f"calendar {self.unit}s{first} in {self.zone}"
 
     def starts_of(self, time_ms: int) -> Sequence[int]:
-        """See Fixed.starts_of."""
+        """See FixedKind.starts_of."""
         return self._bounds_of(time_ms)[:1]
 
     def end_of(self, start_ms: int) -> int:
-        """See Fixed.end_of."""
+        """See FixedKind.end_of."""
         return self._bounds_of(start_ms)[1]
 
     def _bounds_of(self, time_ms: int) -> tuple[int, int]:
@@ -98,11 +98,11 @@ class Until(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See Fixed.meaning."""
+        """See FixedKind.meaning."""
         return "windows until a deadline"
 
 
-class Session(NamedTuple):
+class SessionKind(NamedTuple):
     """Windows that end ``gap_ms`` after the last record of their key."""
 
     gap_ms: int
@@ -111,7 +111,7 @@ class Session(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See Fixed.meaning."""
+        """See FixedKind.meaning."""
         return f"sessions with a gap of {self.gap_ms} ms"
 
 
@@ -124,27 +124,27 @@ class Sliding(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See Fixed.meaning."""
+        """See FixedKind.meaning."""
         return "sliding windows"
 
 
-class Counted(NamedTuple):
+class CountedKind(NamedTuple):
     """Windows of so many records of a key."""
 
     records: int
 
     @property
     def meaning(self) -> str:
-        """See Fixed.meaning."""
+        """See FixedKind.meaning."""
         return f"windows of {self.records} records"
 
 
-Kind = Fixed | Session | Sliding | Counted | Calendar | Until
+WindowKind = FixedKind | SessionKind | Sliding | CountedKind | Calendar | Until
 
 
 def tumbling(
     size: Duration | None = None, *, grace: Duration = 0, records: int | None = None, keep: Duration = 0
-) -> Kind:
+) -> WindowKind:
     """Divide time into windows of one size that follow each other, such as minutes.
 
     A window stays open for late records until event time is ``grace`` behind its end, and queries find it for ``keep``
@@ -154,18 +154,18 @@ def tumbling(
         raise ConfigError("a tumbling window needs either a size or records.", hint='Write tumbling("1m").')
     if size is not None:
         size_ms = duration_ms("size", size)
-        return Fixed(size_ms, size_ms, *_after(grace, keep))
+        return FixedKind(size_ms, size_ms, *_after(grace, keep))
     if type(records) is not int or records < 1:
         raise ConfigError(f"records is {records!r:.100}.", hint="Give a number from 1.")
-    return Counted(records)
+    return CountedKind(records)
 
 
-def hopping(size: Duration, *, every: Duration, grace: Duration = 0, keep: Duration = 0) -> Kind:
+def hopping(size: Duration, *, every: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
     """Let a window begin every so often, so that windows overlap: the last hour, every five minutes. See tumbling."""
     size_ms, every_ms = duration_ms("size", size), duration_ms("every", every)
     if every_ms > size_ms:
         raise ConfigError("every is larger than the size, so records between two windows would be lost.")
-    return Fixed(size_ms, every_ms, *_after(grace, keep))
+    return FixedKind(size_ms, every_ms, *_after(grace, keep))
 
 
 def calendar(
@@ -175,7 +175,7 @@ def calendar(
     week_start: str = "monday",
     grace: Duration = 0,
     keep: Duration = 0,
-) -> Kind:
+) -> WindowKind:
     """Divide time into the days, weeks, months, quarters or years of a time zone, such as "Europe/Berlin".
 
     A day has 23 or 25 hours when the clock changes. ``week_start`` is the first day of a week. See tumbling.
@@ -196,7 +196,7 @@ def calendar(
     return Calendar(unit, zone, WEEKDAYS.index(week_start.lower()), *_after(grace, keep))
 
 
-def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Duration = 0) -> Kind:
+def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
     """Collect the records of a key until a deadline in their values, such as the end of an auction. See tumbling.
 
     ``end`` returns a datetime, or milliseconds since 1970. Records of one key with the same deadline share a window,
@@ -207,14 +207,14 @@ def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Du
     return Until(end, *_after(grace, keep))
 
 
-def sliding(size: Duration, *, grace: Duration = 0, keep: Duration = 0) -> Kind:
+def sliding(size: Duration, *, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
     """For each record, look back over so much time: the records of its key in the last ten minutes. See tumbling."""
     return Sliding(duration_ms("size", size), *_after(grace, keep))
 
 
-def session(*, gap: Duration, grace: Duration = 0, keep: Duration = 0) -> Kind:
+def session(*, gap: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
     """Begin a window with the first record of a key, and end it once the key is silent for more than ``gap``."""
-    return Session(duration_ms("gap", gap), *_after(grace, keep))
+    return SessionKind(duration_ms("gap", gap), *_after(grace, keep))
 
 
 def _after(grace: Duration, keep: Duration) -> tuple[int, int]:

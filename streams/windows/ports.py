@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..event_time import NEVER
 from ..rows import Headers, Rows, Window, made_rows
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..values import copied_all
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ WindowKey = tuple[int, Any]
 """The key of a window in its store: a time, which is usually its start, and the key of its records."""
 
 
-class Result(NamedTuple):
+class WindowResult(NamedTuple):
     """The result of one window. A value of None says that the window has become part of another one."""
 
     key: Any
@@ -34,12 +34,12 @@ class Result(NamedTuple):
         return Window(self.start_ms, self.end_ms).headers
 
 
-class Port(Step):
+class WindowOutput(Step):
     """One of the streams that leave a window step."""
 
-    def __init__(self, name: str, parts: TaskParts) -> None:
+    def __init__(self, name: str, parts: TaskContext) -> None:
         super().__init__(name, parts)
-        self._results: list[Result] = []
+        self._results: list[WindowResult] = []
         self._times: list[int] = []
 
     def feed(self, rows: Rows) -> None:
@@ -47,7 +47,7 @@ class Port(Step):
         self._counts.records += len(rows.values)
         self.pass_on(rows)
 
-    def add(self, result: Result | None, time_ms: int) -> None:
+    def add(self, result: WindowResult | None, time_ms: int) -> None:
         """Keep a result and its timestamp for ``flush``."""
         if result is not None:
             self._results.append(result)
@@ -64,26 +64,26 @@ class Port(Step):
             self.feed(made_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
 
 
-class Final(Port):
+class FinalOutput(WindowOutput):
     """Passes on each result once, when its window closes. The timestamp is the last millisecond of the window."""
 
 
-class Late(Port):
+class LateOutput(WindowOutput):
     """Passes on records whose windows are closed, with how late they came in a header."""
 
 
-class Changes(Port):
+class ChangeOutput(WindowOutput):
     """Passes on a result for each record and window. The timestamp is that of the newest record in the window."""
 
 
-class PeriodicChanges(Port):
+class PeriodicChangeOutput(WindowOutput):
     """Passes on the results of windows that have changed, every ``every_ms`` by the wall clock.
 
     A result is pending from its change until then. The window step keeps that in a store, under this port's ``bit``,
     so a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
     """
 
-    def __init__(self, name: str, parts: TaskParts, store: str, every_ms: int, bit: int) -> None:
+    def __init__(self, name: str, parts: TaskContext, store: str, every_ms: int, bit: int) -> None:
         super().__init__(name, parts)
         self.bit = bit
         self._every_ms = every_ms
@@ -137,16 +137,16 @@ class PeriodicChanges(Port):
         super().pass_time(self._passed_ms)
 
 
-class Ports(NamedTuple):
+class WindowOutputs(NamedTuple):
     """The ports of a window step, by kind."""
 
-    final: list[Final]
-    changes: list[Changes]
-    periodic: list[PeriodicChanges]
-    late: list[Late]
+    final: list[FinalOutput]
+    changes: list[ChangeOutput]
+    periodic: list[PeriodicChangeOutput]
+    late: list[LateOutput]
 
 
-def ports_among(outputs: Sequence[Step]) -> Ports:
+def ports_among(outputs: Sequence[Step]) -> WindowOutputs:
     """Sort the outputs of a window step."""
-    kinds = Final, Changes, PeriodicChanges, Late
-    return Ports._make([port for port in outputs if isinstance(port, kind)] for kind in kinds)
+    kinds = FinalOutput, ChangeOutput, PeriodicChangeOutput, LateOutput
+    return WindowOutputs._make([port for port in outputs if isinstance(port, kind)] for kind in kinds)

@@ -7,13 +7,13 @@ from itertools import count
 from typing import Any
 
 from ..state.folds import merged
-from ..steps.step import TaskParts
-from .kinds import Session
-from .ports import Result, WindowKey
+from ..steps.step import TaskContext
+from .kinds import SessionKind
+from .ports import WindowKey, WindowResult
 from .step import ADDED, NO_VALUE, TOO_LATE, WindowSpec, WindowStep
 
 
-class Sessions(WindowStep):
+class SessionWindows(WindowStep):
     """Keeps sessions. The store has the end and the state of each by start and key.
 
     The end is the time of the last record plus the gap. As in Kafka Streams, a record at exactly that time still joins
@@ -23,7 +23,7 @@ class Sessions(WindowStep):
     result of None for each start that is gone.
     """
 
-    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Session) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: SessionKind) -> None:
         super().__init__(name, parts, spec, kind._replace(grace_ms=kind.grace_ms + 1))
         self._gap_ms = kind.gap_ms
         self._open: defaultdict[bytes, dict[int, int]] = defaultdict(dict)  # the ends by encoded key and start
@@ -58,14 +58,14 @@ class Sessions(WindowStep):
         newest_ms = end_ms - self._gap_ms
         for start_ms in near:
             if start_ms != begin_ms:
-                self._retract(Result(key, None, start_ms, ends.pop(start_ms)), newest_ms)
+                self._retract(WindowResult(key, None, start_ms, ends.pop(start_ms)), newest_ms)
         self._open[encoded][begin_ms] = end_ms
         if begin_ms not in near:
             self._wait_for(begin_ms, end_ms, key)
         self._changed((begin_ms, key), newest_ms)
         return ADDED
 
-    def _retract(self, gone: Result, time_ms: int) -> None:
+    def _retract(self, gone: WindowResult, time_ms: int) -> None:
         """Remove a session that has become part of another one."""
         window = gone.start_ms, gone.key
         del self._store[window]
@@ -76,9 +76,9 @@ class Sessions(WindowStep):
             periodic.take(window)
             periodic.add(gone, time_ms)
 
-    def _result(self, window: WindowKey) -> Result:
+    def _result(self, window: WindowKey) -> WindowResult:
         end_ms, state = self._store[window]
-        return Result(window[1], self._fold.result(state), window[0], end_ms)
+        return WindowResult(window[1], self._fold.result(state), window[0], end_ms)
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         keys = {encoded: key for _, encoded, _, _, key in self._ends}

@@ -8,8 +8,8 @@ from ottla.client import Codec
 from ..state.folds import Fold, merged
 from ..state.grouped import ALWAYS
 from .codecs import place_of
-from .kinds import Calendar, Counted, Fixed, Kind, Session, Sliding, Until
-from .ports import Result
+from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
+from .ports import WindowResult
 
 CALENDAR_MS_MAX = {
     unit: (days + 1) * 86_400_000
@@ -18,12 +18,12 @@ CALENDAR_MS_MAX = {
 """The longest windows of each unit. A zone that crosses the date line repeats a day."""
 
 
-class ShownWindows:
+class WindowView:
     """The windows of a store. See ``Grouped``."""
 
     what = "windows"
 
-    def __init__(self, key: Codec[Any] | None, kind: Kind, fold: Fold) -> None:
+    def __init__(self, key: Codec[Any] | None, kind: WindowKind, fold: Fold) -> None:
         self.key = key
         self._kind = kind
         self._fold = fold
@@ -32,31 +32,31 @@ class ShownWindows:
     def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
         """See Grouped.span."""
         match self._kind:
-            case Fixed() | Sliding():
+            case FixedKind() | Sliding():
                 begin_ms = max(0, begin_ms - self._kind.size_ms)
             case Calendar():
                 begin_ms = max(0, begin_ms - CALENDAR_MS_MAX[self._kind.unit])
             case Until():
                 end_ms = ALWAYS[1]  # the store has it by its end
-            case Session():
+            case SessionKind():
                 begin_ms = 0  # it may have begun at any time
-            case Counted():
+            case CountedKind():
                 begin_ms, end_ms = 0, 1
         return place_of(key, begin_ms), place_of(key, end_ms)
 
-    def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[Result]:
+    def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[WindowResult]:
         """See Grouped.shown."""
         if isinstance(self._kind, Sliding):
             return self._sliding(entries, self._kind.size_ms, begin_ms, end_ms)
         results = (self._result(*entry) for entry in entries)
         return [result for result in results if result.start_ms < end_ms and result.end_ms > begin_ms]
 
-    def _result(self, window: tuple[int, Any], state: Any) -> Result:
+    def _result(self, window: tuple[int, Any], state: Any) -> WindowResult:
         start_ms, key = window
         match self._kind:
-            case Session():
+            case SessionKind():
                 end_ms, state = state
-            case Counted():
+            case CountedKind():
                 start_ms, last_ms, _, state = state
                 end_ms = last_ms + 1
             case Until():
@@ -65,9 +65,11 @@ class ShownWindows:
                 end_ms = start_ms + size_ms
             case kind:
                 end_ms = kind.end_of(start_ms)
-        return Result(key, self._fold.result(state), start_ms, end_ms)
+        return WindowResult(key, self._fold.result(state), start_ms, end_ms)
 
-    def _sliding(self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int) -> list[Result]:
+    def _sliding(
+        self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int
+    ) -> list[WindowResult]:
         """Return the windows that end with a record, or if there is none, the window as of the last moment."""
         ends = [moment for (moment, _), _ in entries if begin_ms <= moment < end_ms] or [end_ms - 1]
         found = []
@@ -75,7 +77,7 @@ class ShownWindows:
             inside = [(key, state) for (moment, key), state in entries if end - size_ms < moment <= end]
             if inside:
                 state = merged(self._fold, [state for _, state in inside])
-                found.append(Result(inside[0][0], self._fold.result(state), end + 1 - size_ms, end + 1))
+                found.append(WindowResult(inside[0][0], self._fold.result(state), end + 1 - size_ms, end + 1))
         return found
 
     def changed(self, key: Any, value: Any) -> dict[str, Any]:

@@ -8,9 +8,9 @@ from itertools import count
 from typing import Any
 
 from ..state.folds import merged
-from ..steps.step import TaskParts
+from ..steps.step import TaskContext
 from .kinds import Sliding
-from .ports import Result, WindowKey
+from .ports import WindowKey, WindowResult
 from .step import ADDED, NO_VALUE, TOO_LATE, WindowSpec, WindowStep
 
 
@@ -20,7 +20,7 @@ class SlidingWindows(WindowStep):
     A window that ends with a record at ``time_ms`` ends one millisecond later, since ends are exclusive.
     """
 
-    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Sliding) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: Sliding) -> None:
         super().__init__(name, parts, spec, kind)
         self._size_ms = kind.size_ms
         self._moments: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key, in order
@@ -56,12 +56,12 @@ class SlidingWindows(WindowStep):
             self._changed((later, key), later)
         return ADDED
 
-    def _result(self, window: WindowKey) -> Result:
+    def _result(self, window: WindowKey) -> WindowResult:
         moment_ms, key = window
         moments, begin_ms = self._moments[self.order(key)], moment_ms + 1 - self._size_ms
         inside = moments[bisect_left(moments, begin_ms) : bisect_right(moments, moment_ms)]
         state = merged(self._fold, [self._store[each, key] for each in inside])
-        return Result(key, self._fold.result(state), begin_ms, moment_ms + 1)
+        return WindowResult(key, self._fold.result(state), begin_ms, moment_ms + 1)
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         return [(window, window[0]) for window in self._store if self._closes_ms(window[0]) > self.time_ms]

@@ -22,11 +22,11 @@ from ..state.folds import Fold
 from ..state.store import Store, StoreSpec
 from ..steps.operations import MAP
 from ..steps.plain import PlainStep
-from ..steps.step import Step, TaskParts
+from ..steps.step import Step, TaskContext
 from ..values import copied_all
 from .codecs import key_order
-from .kinds import Counted, Kind
-from .ports import LATE, Port, Ports, Result, WindowKey, ports_among
+from .kinds import CountedKind, WindowKind
+from .ports import LATE, WindowKey, WindowOutput, WindowOutputs, WindowResult, ports_among
 
 KEPT_GROUPS = 50
 """Closed windows are removed in so many groups, and so a little late."""
@@ -50,20 +50,20 @@ class WindowStep(PlainStep):
     ``kind`` says how long a window stays open after its end, and then in the store for queries, in event time.
     """
 
-    def __init__(self, name: str, parts: TaskParts, spec: WindowSpec, kind: Kind) -> None:
+    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: WindowKind) -> None:
         super().__init__(name, parts, MAP, self._update, spec.on_error)
         self._store: Store[WindowKey, Any] = parts.store(spec.store)
         self._changes: Store[WindowKey, tuple[int, int]] | None = spec.changes and parts.store(spec.changes)
         self._fold = spec.fold
         self.order = key_order(spec.key, f"the store {spec.store.name}")
         self._key_codec = spec.key
-        self._grace_ms, self._keep_ms = (0, 0) if isinstance(kind, Counted) else (kind.grace_ms, kind.keep_ms)
+        self._grace_ms, self._keep_ms = (0, 0) if isinstance(kind, CountedKind) else (kind.grace_ms, kind.keep_ms)
         self._kept: defaultdict[int, list[WindowKey]] = defaultdict(list)  # closed windows, by the time of removal
         self.time_ms = parts.times.get(spec.store.name, self.time_ms)
         parts.shared[spec.store.name] = self
 
     @cached_property
-    def _ports(self) -> Ports:
+    def _ports(self) -> WindowOutputs:
         return ports_among(self.outputs)
 
     # --- records -----------------------------------------------------------------------------------------------------
@@ -115,10 +115,10 @@ class WindowStep(PlainStep):
     # --- results -----------------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def _result(self, window: WindowKey) -> Result:
+    def _result(self, window: WindowKey) -> WindowResult:
         """Return the present result of a window in the store."""
 
-    def result(self, window: WindowKey) -> Result | None:
+    def result(self, window: WindowKey) -> WindowResult | None:
         """Return the present result of a window, or None if a function of the fold fails. ``on_error`` applies then."""
         try:
             return self._result(window)
@@ -157,7 +157,7 @@ class WindowStep(PlainStep):
 
     def _flush(self) -> None:
         for port in self.outputs:
-            assert isinstance(port, Port)
+            assert isinstance(port, WindowOutput)
             port.flush()
 
     # --- for periodic ports ------------------------------------------------------------------------------------------

@@ -15,38 +15,38 @@ from ottla.client.serializers import FunctionCodec
 from ..aggregates import Top
 from ..state.folds import Fold
 from .codecs import key_order
-from .kinds import Calendar, Fixed
+from .kinds import Calendar, FixedKind
 
-Pair = tuple[Any, Any]
+KeyAndResult = tuple[Any, Any]
 
 
-def pair_codec(key: Codec[Any], value: Codec[Any]) -> Codec[Pair]:
+def pair_codec(key: Codec[Any], value: Codec[Any]) -> Codec[KeyAndResult]:
     """Return the codec of a key with its result."""
 
-    def decode(data: bytes) -> Pair:
+    def decode(data: bytes) -> KeyAndResult:
         first, second = msgspec.msgpack.decode(data)
         return key.decode(first), value.decode(second)
 
     return FunctionCodec(lambda pair: msgspec.msgpack.encode((key.encode(pair[0]), value.encode(pair[1]))), decode)
 
 
-def ranking(top: Top, key: Codec[Any], pair: Codec[Pair]) -> Fold:
+def ranking(top: Top, key: Codec[Any], pair: Codec[KeyAndResult]) -> Fold:
     """Return the fold that keeps the largest pairs. Of equal results, that with the smaller encoded key comes first."""
     order = key_order(key)
 
-    def add(state: list[Pair] | None, given: Pair) -> list[Pair]:
+    def add(state: list[KeyAndResult] | None, given: KeyAndResult) -> list[KeyAndResult]:
         by_key = sorted((*(state or ()), given), key=lambda each: order(each[0]))
         return [each for _, each in top.largest([(top.of(each[1]), each) for each in by_key])]
 
-    def encode(state: list[Pair]) -> bytes:
+    def encode(state: list[KeyAndResult]) -> bytes:
         return msgspec.msgpack.encode([pair.encode(each) for each in state])
 
-    def decode(data: bytes) -> list[Pair]:
+    def decode(data: bytes) -> list[KeyAndResult]:
         return list(map(pair.decode, msgspec.msgpack.decode(data)))
 
     return Fold(add, None, FunctionCodec(encode, decode), name="top")
 
 
-def window_of_final(kind: Fixed | Calendar) -> Callable[[int], Sequence[int]]:
+def window_of_final(kind: FixedKind | Calendar) -> Callable[[int], Sequence[int]]:
     """Return the function that finds the start of a final result's window by its timestamp."""
     return kind.starts_of if isinstance(kind, Calendar) else lambda time_ms: (time_ms + 1 - kind.size_ms,)

@@ -27,18 +27,11 @@ import uvloop
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.batch.records import BatchBuilder
-from ottla.log.environment.chance import SystemChance
-from ottla.protocol.records import (
-    ACKS_ALL,
-    CreateTopicRequest,
-    MetadataRequest,
-    MetadataResponse,
-    ProducePartition,
-    ProduceRequest,
-    ProduceResponse,
-    TopicChanged,
-)
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.admin import CreateTopicRequest, TopicChanged
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse
+from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
 from tests.benchmarks.kafka_load import KafkaLoad
 from tests.benchmarks.nats_cluster import NatsClient, NatsServers, nats_server
 from tests.processes.harness import Cluster
@@ -62,7 +55,7 @@ class OttlaLoad:
 
     async def open(self, name: str, partitions: int, configs: dict[str, str]) -> None:
         host, port = self._servers[0].split(":")
-        first = await Connection.open(self._session, host, int(port), SystemChance(), **self._how)
+        first = await Connection.open(self._session, host, int(port), SystemRandomSource(), **self._how)
         made = (await first.request(CreateTopicRequest(name, partitions, 3, configs), timeout_s=TIMEOUT_S)).message
         assert isinstance(made, TopicChanged), made
         await first.close()
@@ -71,14 +64,14 @@ class OttlaLoad:
     async def join(self, name: str) -> None:
         """Write to an existing topic."""
         host, port = self._servers[0].split(":")
-        first = await Connection.open(self._session, host, int(port), SystemChance(), **self._how)
+        first = await Connection.open(self._session, host, int(port), SystemRandomSource(), **self._how)
         known = (await first.request(MetadataRequest((name,)), timeout_s=TIMEOUT_S)).message
         assert isinstance(known, MetadataResponse)
         self._topic_id = known.topics[0].topic_id
         self._leaders = [partition.leader or 0 for partition in known.topics[0].partitions]
         for broker in known.brokers:
             self._connections[broker.broker_id] = await Connection.open(
-                self._session, broker.host, broker.port, SystemChance(), **self._how
+                self._session, broker.host, broker.port, SystemRandomSource(), **self._how
             )
         await first.close()
         await self._warm_up()

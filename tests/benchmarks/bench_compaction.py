@@ -7,9 +7,9 @@ import tempfile
 import time
 from pathlib import Path
 
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import BatchBuilder
-from ottla.log.cleaning.cleaner import Rewriting, Source, note_dirty
+from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
 from ottla.log.cleaning.compaction import CleaningStats, CompactionRules
 from ottla.log.cleaning.key_map import KeyMap
 from ottla.log.cleaning.transactions import CleanedTransactions
@@ -50,7 +50,7 @@ def fill(directory: Path, compression: Compression, distinct: int) -> PartitionL
 def measure(compression: Compression, distinct: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         log = fill(Path(directory) / "bench-0", compression, distinct)
-        sources = [Source.of(segment) for segment in log.segments[:-1]]
+        sources = [CleanableSegment.of(segment) for segment in log.segments[:-1]]
         storage, stats, keys = SystemStorage(), CleaningStats(), KeyMap(MEMORY_BYTES, Offset(0))
         cpu, wall = time.process_time(), time.monotonic()
         for _ in note_dirty(storage, sources, keys, CleanedTransactions()):
@@ -58,7 +58,7 @@ def measure(compression: Compression, distinct: int) -> None:
         noted = time.process_time() - cpu
         rules = CompactionRules(keys, 0, 0)
         for source in sources:
-            rewriting = Rewriting(storage, [source], rules, 4096, stats)
+            rewriting = SegmentRewriter(storage, [source], rules, 4096, stats)
             for _ in rewriting.run():
                 pass
         cpu, wall = time.process_time() - cpu, time.monotonic() - wall

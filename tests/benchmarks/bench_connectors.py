@@ -34,7 +34,7 @@ import ottla.client as sdk
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.objects import ObjectSink
 from ottla.connect.run import make_task
-from ottla.connect.tasks.ledger import ClusterLedger
+from ottla.connect.tasks.ledger import ClusterOffsetStore
 from tests.connect.postgres_server import postgres
 from tests.processes.harness import Cluster
 
@@ -43,7 +43,7 @@ ROW = b'{"id":%d,"name":"customer %d","city":"Ulm","amount":12.50}'
 COLUMNS = "(id int PRIMARY KEY, name text, city text, amount numeric)"
 
 
-class Ledger(ClusterLedger):
+class Ledger(ClusterOffsetStore):
     """Knows whether a transaction is open."""
 
     is_open = False
@@ -209,7 +209,7 @@ async def changes(bench: Bench) -> None:
     await rows(bench)
     name, slot = bench.name(), bench.name()
     settings = {"use": "postgres-source", "url": bench.url, "tables": "people", "slot": slot}
-    task = make_task(bench.client, check_connector(name, settings), ClusterLedger(bench.client, name))
+    task = make_task(bench.client, check_connector(name, settings), ClusterOffsetStore(bench.client, name))
     running = asyncio.create_task(task.run())
     found = []
     async with await psycopg.AsyncConnection.connect(bench.url, autocommit=True) as database:

@@ -26,7 +26,7 @@ from playwright.async_api import Browser, Page, async_playwright
 
 import ottla.client as ottla
 from ottla.broker.observability.metrics import Metrics
-from ottla.broker.observability.topic_traffic import STEP_S, STEPS, History, Traffic
+from ottla.broker.observability.topic_traffic import STEP_S, STEPS, MetricsHistory, TopicStats
 from tests.console.browser import launch_options
 from tests.processes.harness import Cluster, NodeProcess
 
@@ -79,9 +79,9 @@ async def timed(node: NodeProcess, path: str) -> tuple[float, Any]:
 
 def idle() -> None:
     """Measure the cost of the history for a node with 10,000 topics, of which 200 are busy."""
-    topics = {f"topic-{number}": Traffic() for number in range(10_000)}
+    topics = {f"topic-{number}": TopicStats() for number in range(10_000)}
     tracemalloc.start()
-    history = History(topics, Metrics(), lambda: 0, lambda: None)
+    history = MetricsHistory(topics, Metrics(), lambda: 0, lambda: None)
     busy = list(topics.values())[:200]
     took: list[float] = []
     for _ in range(STEPS):

@@ -10,7 +10,7 @@ import argparse
 import statistics
 import time
 
-from ottla.broker.concurrency.garbage import ShortCollections
+from ottla.broker.concurrency.garbage import GcFreezer
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.raft.metadata.commands import (
     Body,
@@ -86,7 +86,7 @@ def main() -> None:
     parser.add_argument("--brokers", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    ShortCollections().start()
+    GcFreezer().start()
     taken_ms: dict[str, list[float]] = {}
     for _ in range(options.rounds):  # each in a new cluster, since a fenced broker is then in no ISR
         measure(Machine(taken_ms), options)

@@ -15,10 +15,10 @@ import aiohttp
 
 from ottla.broker.group.hosted import decode_batches, make_batch
 from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.broker.group.shard import Shard
+from ottla.broker.group.shard import GroupCoordinatorShard
 from ottla.client.client import connect
 from ottla.log.model import Offset
-from ottla.protocol.groups import CommitPartition, OffsetCommitRequest
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from tests.broker.group.worlds import Reader, World, topic_id
 from tests.processes.harness import Cluster, NodeProcess
 from tests.simulation.group_client import GroupClient, Member
@@ -70,7 +70,7 @@ def load() -> None:
         for n in range(RECORDS)
     ]
     data = b"".join(make_batch(records[at : at + 1_000], 1) for at in range(0, RECORDS, 1_000))
-    shard = Shard(a_world().limits, lambda name: None)
+    shard = GroupCoordinatorShard(a_world().limits, lambda name: None)
 
     def replay() -> None:
         for record, written_ms in decode_batches(data)[0]:

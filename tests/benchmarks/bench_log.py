@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.checksum import crc32c
-from ottla.log.batch.records import BatchBuilder
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition

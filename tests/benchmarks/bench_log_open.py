@@ -14,8 +14,9 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from ottla.log.batch.batch_format import HEADER_SIZE
 from ottla.log.batch.checksum import crc32c
-from ottla.log.batch.records import HEADER_SIZE, RecordBatch
+from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import Buffer, SystemFile, SystemStorage

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ottla.client.client import connect
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from tests.processes.machine import Machine
 
 PARTITIONS = 2

@@ -19,8 +19,8 @@ from typing import Any, Protocol
 
 import uvloop
 
-from ottla.broker.control.queue_messages import JobRange, Kept, StateResult
-from ottla.broker.queue.jobs import Jobs
+from ottla.broker.control.queue_messages import StateBatch, StateResult, StoredState
+from ottla.broker.queue.jobs import InFlightRecords
 from ottla.broker.queue.limits import ShareLimits
 from ottla.client.client import Client, connect
 from ottla.protocol.error_codes import ErrorCode
@@ -275,15 +275,15 @@ async def measure(ottla: Client, servers: list[str], others: dict[str, Queue], r
 
 def large_state() -> tuple[float, float]:
     """Return the size in MB and the load time of a state with 2,000 held, 20,000 delayed and a million waiting jobs."""
-    held = tuple(JobRange(2 * n, 2 * n, Kept.AVAILABLE, 1, True) for n in range(2_000))  # type: ignore[arg-type]
+    held = tuple(StateBatch(2 * n, 2 * n, StoredState.AVAILABLE, 1, True) for n in range(2_000))  # type: ignore[arg-type]
     delayed = tuple(
-        JobRange(10_000 + 2 * n, 10_000 + 2 * n, Kept.AVAILABLE, 1, False, 2**41)  # type: ignore[arg-type]
+        StateBatch(10_000 + 2 * n, 10_000 + 2 * n, StoredState.AVAILABLE, 1, False, 2**41)  # type: ignore[arg-type]
         for n in range(20_000)
     )
     stored = StateResult(ErrorCode.NONE, jobs=held + delayed)
 
-    def load() -> Jobs:
-        jobs = Jobs(0, ShareLimits, lambda: 0.0)  # type: ignore[arg-type]
+    def load() -> InFlightRecords:
+        jobs = InFlightRecords(0, ShareLimits, lambda: 0.0)  # type: ignore[arg-type]
         jobs.restore(stored, None, 0.0, 0)
         return jobs
 

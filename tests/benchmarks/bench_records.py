@@ -9,9 +9,11 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import HEADER_SIZE, Header
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import HEADER_SIZE, BatchBuilder, Header, RecordBatch
+from ottla.log.batch.records import RecordBatch
 
 RECORDS = 1000
 ROUNDS = 40

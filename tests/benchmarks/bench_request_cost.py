@@ -26,9 +26,10 @@ import aiohttp
 from ottla.broker.kafka.codec.wire import topic_id_bytes
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.batch.records import BatchBuilder
-from ottla.log.environment.chance import SystemChance
-from ottla.protocol.records import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.fetch import FetchPartition, FetchRequest
+from ottla.protocol.produce import ProducePartition, ProduceRequest
 from tests.broker.kafka.node import Raw
 from tests.broker.kafka.test_usual_requests import fetch, produce
 from tests.processes.harness import Cluster, NodeProcess
@@ -119,7 +120,7 @@ async def measure(directory: Path, rounds: int, instructions: bool) -> dict[str,
     node.command = (*(CALLGRIND if instructions else ()), sys.executable, "-c", COUNTING_NODE, "start")
     node.environment = {**os.environ, "PYTHONPATH": str(directory), "PYTHONHASHSEED": "0"}
     async with cluster, aiohttp.ClientSession() as session, connect(cluster.servers) as client:
-        sdk = await Connection.open(session, "127.0.0.1", node.port, SystemChance())
+        sdk = await Connection.open(session, "127.0.0.1", node.port, SystemRandomSource())
         for topic in ("batches-1", "batches-64"):
             await client.admin.create_topic(topic, partitions=1)
         if instructions:

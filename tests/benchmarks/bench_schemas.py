@@ -18,7 +18,7 @@ import msgspec
 import uvloop
 
 import ottla.client as ottla
-from ottla.broker.schemas.records import Record, Version, decode_record, digest, encode_key, encode_value
+from ottla.broker.schemas.records import RegistryRecord, SchemaVersion, decode_record, digest, encode_key, encode_value
 from ottla.broker.schemas.table import SchemaTable
 from ottla.client.schemas.avro import AvroFormat
 from ottla.client.schemas.registry import KnownSchema
@@ -43,10 +43,10 @@ def schemas() -> Iterator[tuple[bytes, bytes]]:
         ]
         text = json.dumps({"type": "record", "name": f"R{number}", "fields": fields}, separators=(",", ":"))
         subject = f"topic-{number // 2}-value"
-        version = Version(
+        version = SchemaVersion(
             subject=subject, version=number % 2 + 1, id=number + 1, md5=digest("AVRO", text, ()), schema=text
         )
-        record = Record("SCHEMA", subject, version.version, version)
+        record = RegistryRecord("SCHEMA", subject, version.version, version)
         yield encode_key(record), encode_value(record) or b""
 
 

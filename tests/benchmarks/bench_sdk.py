@@ -15,7 +15,7 @@ from ottla.client import sync
 from ottla.client.client import Client, connect
 from ottla.client.errors import BufferFull
 from ottla.client.produce.accumulator import Accumulator
-from ottla.client.produce.batch import Limits
+from ottla.client.produce.batch import BatchLimits
 from ottla.client.produce.partitioner import partition_for_key
 from ottla.log.model import ProducerEpoch, ProducerId, ProducerIdAndEpoch, TopicId, TopicIdPartition
 from tests.processes.harness import Cluster
@@ -26,7 +26,7 @@ VALUE = b"x" * 100
 
 async def run(count: int, keys: list[bytes] | None) -> tuple[float, float]:
     """Return the records a second of accumulation and of encoding."""
-    limits = Limits(
+    limits = BatchLimits(
         batch_bytes=64 << 10,
         buffer_bytes=1 << 40,
         linger_s=0.0,

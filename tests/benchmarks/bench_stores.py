@@ -18,13 +18,14 @@ from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
+from ottla.client.records import TopicPartitionKey
 from ottla.streams import App
-from ottla.streams.rows import Batch, Place, Rows
-from ottla.streams.state.committed import Change
+from ottla.streams.rows import InputBatch, Rows
+from ottla.streams.state.committed import EntryChange
 from ottla.streams.state.directory import store_files
-from ottla.streams.state.engine import StateEngine
-from ottla.streams.state.on_disk import Memory
-from ottla.streams.state.storage import Bounds, in_memory
+from ottla.streams.state.engine import TransactionalEngine
+from ottla.streams.state.on_disk import StoreCache
+from ottla.streams.state.storage import ChangelogBounds, in_memory
 
 RECORDS = 1_000_000
 AT_ONCE = 2_000
@@ -43,21 +44,21 @@ class Endless:
         self.changelogs = self
         self.is_done = asyncio.Event()
 
-    async def read(self, *changelog: Any) -> Sequence[Batch]:
+    async def read(self, *changelog: Any) -> Sequence[InputBatch]:
         begin = self.read_records % SAMPLE
         keys = self._sample[begin : begin + AT_ONCE]
         offsets = range(self.read_records, self.read_records + AT_ONCE)
         self.read_records += AT_ONCE
         if self.read_records >= RECORDS:
             self.is_done.set()
-        return [Batch("in", 0, offsets, offsets, keys, [NO_VALUE] * AT_ONCE, [()] * AT_ONCE)]
+        return [InputBatch("in", 0, offsets, offsets, keys, [NO_VALUE] * AT_ONCE, [()] * AT_ONCE)]
 
-    def is_at_end(self, place: Place) -> bool:
+    def is_at_end(self, place: TopicPartitionKey) -> bool:
         return False
 
-    def pause(self, place: Place) -> None: ...
+    def pause(self, place: TopicPartitionKey) -> None: ...
 
-    def resume(self, place: Place) -> None: ...
+    def resume(self, place: TopicPartitionKey) -> None: ...
 
     @asynccontextmanager
     async def begin(self) -> "AsyncIterator[Endless]":
@@ -67,7 +68,7 @@ class Endless:
 
     async def room(self) -> None: ...
 
-    def consumed_up_to(self, positions: Mapping[Place, int]) -> None: ...
+    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None: ...
 
 
 class Changelog:
@@ -76,12 +77,12 @@ class Changelog:
     def __init__(self, keys: Sequence[bytes]) -> None:
         self._keys = keys
 
-    async def bounds(self, topic: str, partition: int) -> Bounds:
-        return Bounds("id", 0, len(self._keys))
+    async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
+        return ChangelogBounds("id", 0, len(self._keys))
 
     async def read(
         self, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         for at in range(begin, end, AT_ONCE):
             yield min(end, at + AT_ONCE), [(key, NO_VALUE) for key in self._keys[at : at + AT_ONCE]]
 
@@ -92,9 +93,9 @@ async def measured(keys: int, *, on_disk: bool, directory: Path) -> tuple[float,
     app.stream("in", key=str, value=int).count("counts").to("out")
     ledger = Endless(keys)
     ledger.changelogs = Changelog(ledger._keys)  # type: ignore[assignment]
-    files = store_files(directory, Memory(app.memory_bytes), lambda: 0) if on_disk else nullcontext(in_memory)
+    files = store_files(directory, StoreCache(app.memory_bytes), lambda: 0) if on_disk else nullcontext(in_memory)
     with files as storages:
-        engine = StateEngine(app, ledger, {"in": 1}, lambda: 0, storages)  # type: ignore[arg-type]
+        engine = TransactionalEngine(app, ledger, {"in": 1}, lambda: 0, storages)  # type: ignore[arg-type]
         began_s = time.process_time()
         engine.assign([("in", 0)])
         [task] = engine.tasks.values()

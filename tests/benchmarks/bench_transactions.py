@@ -17,7 +17,7 @@ from pathlib import Path
 
 import uvloop
 
-from ottla.broker.txn.records import State, Transaction, decode_record, encode_key, encode_value
+from ottla.broker.txn.records import TransactionMetadata, TransactionState, decode_record, encode_key, encode_value
 from ottla.broker.txn.shard import TransactionLimits, TransactionShard
 from ottla.client.client import Client, connect
 from ottla.client.producer import RecordFuture
@@ -170,7 +170,7 @@ async def measure(servers: list[str], rounds: int) -> dict[str, list[float]]:
 def many_open() -> tuple[float, float]:
     """Return the bytes that a coordinator needs for an open transaction, and the seconds to load OPEN of them."""
     partitions = frozenset({TopicPartition("orders", 1), TopicPartition("bills", 2)})
-    transaction = Transaction(ProducerId(1), 1, 60_000, State.ONGOING, partitions, 1_000, 1_000, 2)
+    transaction = TransactionMetadata(ProducerId(1), 1, 60_000, TransactionState.ONGOING, partitions, 1_000, 1_000, 2)
     records = [(encode_key(f"worker-{number}"), encode_value(transaction)) for number in range(OPEN)]
     tracemalloc.start()
     shard = load(records)

@@ -11,14 +11,14 @@ import msgspec
 
 from ottla.broker.control import control_messages as control
 from ottla.log.model import BrokerEpoch, BrokerId, TopicId
+from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import encode_frame
-from ottla.protocol.records import ReplicaFetchRequest
 from ottla.raft.consensus.codec import (
     AppendEntries,
     InstallSnapshot,
-    Message,
     NextIndex,
     PreVote,
+    RaftMessage,
     RequestVote,
     ResponsePreVote,
     ResponseVote,
@@ -51,14 +51,14 @@ def deep(depth: int) -> bytes:
     return b"\x91" * depth + b"\xc0"
 
 
-def raft_message(rng: random.Random, top: int = 2**62 - 1) -> Message:
+def raft_message(rng: random.Random, top: int = 2**62 - 1) -> RaftMessage:
     """Return a message that the codec accepts. Its numbers fit the test's small log, or are absurd."""
 
     def number(low: int) -> int:
         return max(low, min(top, rng.choice((rng.randrange(12), rng.randrange(12), rng.choice(ABSURD)))))
 
     term, index = number(0), number(1)
-    makers: tuple[Callable[[], Message], ...] = (
+    makers: tuple[Callable[[], RaftMessage], ...] = (
         lambda: RequestVote(term, index, number(0), rng.random() < 0.5),
         lambda: ResponseVote(term),
         lambda: PreVote(term, index, number(0)),
@@ -89,8 +89,8 @@ def control_asks(rng: random.Random) -> bytes:
     )
     if rng.random() < 0.3:
         beat = Heartbeat(BrokerId(rng.randrange(1, 4)), BrokerEpoch(number), rng.choice(ABSURD))
-        return control.encode(rng.randrange(1 << 32), control.Beat(beat))
-    return control.encode(rng.randrange(1 << 32), control.Submit(Command(0, requester, rng.choice(bodies))))
+        return control.encode(rng.randrange(1 << 32), control.BrokerHeartbeatRequest(beat))
+    return control.encode(rng.randrange(1 << 32), control.SubmitRequest(Command(0, requester, rng.choice(bodies))))
 
 
 def valid_frames(rng: random.Random) -> list[bytes]:

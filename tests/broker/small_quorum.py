@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_manager import ReplicaManager
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.directory.manager import LogManager
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
 from ottla.raft.metadata.commands import (
@@ -26,7 +26,7 @@ from ottla.raft.metadata.commands import (
     encode_command,
 )
 from ottla.raft.metadata.image import MetadataImage, Partition
-from ottla.raft.metadata.results import Done, Registered, Result, decode_result
+from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ..simulation.crashing_storage import CrashingStorage, SeededChance
@@ -71,12 +71,12 @@ class SmallQuorum:
             assert self.decide(SetLevel(step)) == Done()
             assert self.decide(OpenLevel(step)) == Done()
 
-    def decide(self, body: Body, asker: BrokerId | None = None) -> Result:
+    def decide(self, body: Body, asker: BrokerId | None = None) -> CommandResult:
         self.index += 1
         requester = None if asker is None else Requester(asker, self.epochs[asker], self.index)
         return decode_result(self.machine.apply(self.index, 1, encode_command(Command(0, requester, body))))
 
-    def alter_isr(self, topic_id: TopicId, *members: BrokerId) -> Result:
+    def alter_isr(self, topic_id: TopicId, *members: BrokerId) -> CommandResult:
         """Change the ISR as its leader would request it."""
         state = self.state(topic_id)
         epochs = tuple((member, self.epochs[member]) for member in members)

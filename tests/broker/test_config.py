@@ -2,7 +2,9 @@
 
 import pytest
 
-from ottla.broker.config import Settings, load_settings, parse_address
+from ottla.broker.config import load_settings
+from ottla.broker.listener_addresses import parse_address
+from ottla.broker.settings import Settings
 from ottla.client.cluster.servers import parse_servers
 from ottla.client.errors import ConfigError
 

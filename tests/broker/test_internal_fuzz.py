@@ -24,15 +24,15 @@ from ottla.protocol.frames import BadFrame, decode_request
 from ottla.raft.consensus.codec import AppendEntries, MalformedMessage, NextIndex, RequestVote, encode
 from ottla.raft.consensus.pysyncobj_core import TERM_STEP_MAX, RaftInvariantBroken
 from ottla.raft.consensus.snapshot import SnapshotMeta, SnapshotStore, encode_snapshot
-from ottla.raft.consensus.snapshot_transfer import NONCE_HEADER, PROOF_HEADER, SNAPSHOT_PATH, SnapshotDesk
+from ottla.raft.consensus.snapshot_transfer import NONCE_HEADER, PROOF_HEADER, SNAPSHOT_PATH, SnapshotHandler
 from ottla.raft.consensus.transport import _decode_frame
-from ottla.raft.membership.forming_desk import FORMING_PATH, PROOF_HEADER as FORMING_PROOF, FormingDesk
+from ottla.raft.membership.forming_desk import FORMING_PATH, PROOF_HEADER as FORMING_PROOF, BootstrapHandler
 from ottla.raft.membership.identity import open_directory
 from ottla.raft.metadata.commands import encode_command
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.results import decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.peers.handshake import Acceptance, HandshakeRefused, Introduction, PeerIdentity, Purpose
+from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake, StreamPurpose
 
 from ..examples import examples
 from ..raft.lonely import Lonely
@@ -44,7 +44,7 @@ A = PeerIdentity(node_id=1, cluster_id="c", directory_id="da")
 B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db")
 DIRECTORIES = {1: "da", 2: "db"}
 CHANCE = SeededChance(1)
-PURPOSES: tuple[Purpose, ...] = ("raft", "control", "replica")
+PURPOSES: tuple[StreamPurpose, ...] = ("raft", "control", "replica")
 MEMORY_BYTES_MAX = 16 << 20
 
 
@@ -56,19 +56,19 @@ def nothing_is_made(tmp_path: Path) -> Iterator[Path]:
     assert not made.exists()
 
 
-def acceptance(purpose: Purpose) -> Acceptance:
-    return Acceptance(B, SECRET, CHANCE, purpose=purpose, directories=DIRECTORIES)
+def acceptance(purpose: StreamPurpose) -> ServerHandshake:
+    return ServerHandshake(B, SECRET, CHANCE, purpose=purpose, directories=DIRECTORIES)
 
 
-def introduction(purpose: Purpose, who: PeerIdentity = A, secret: bytes | None = SECRET) -> Introduction:
-    return Introduction(who, purpose, secret, CHANCE)
+def introduction(purpose: StreamPurpose, who: PeerIdentity = A, secret: bytes | None = SECRET) -> ClientHandshake:
+    return ClientHandshake(who, purpose, secret, CHANCE)
 
 
-def stolen_proofs(purpose: Purpose) -> list[bytes]:
+def stolen_proofs(purpose: StreamPurpose) -> list[bytes]:
     """Return proofs that were valid once, or somewhere else."""
     recorded = introduction(purpose)
     replay = recorded.answer(acceptance(purpose).hello(recorded.hello()))
-    other: Purpose = "control" if purpose != "control" else "replica"
+    other: StreamPurpose = "control" if purpose != "control" else "replica"
     elsewhere = introduction(other)
     return [
         replay,
@@ -79,7 +79,7 @@ def stolen_proofs(purpose: Purpose) -> list[bytes]:
     ]
 
 
-def hellos(purpose: Purpose) -> list[bytes]:
+def hellos(purpose: StreamPurpose) -> list[bytes]:
     """Return one valid Hello, and others with the wrong cluster, directory, node, purpose and secret."""
     wrong = [
         PeerIdentity(node_id=1, cluster_id="other", directory_id="da"),
@@ -101,7 +101,7 @@ def reflect(answer: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("purpose", PURPOSES)
-def test_nobody_gets_past_the_handshake_without_the_secret(purpose: Purpose, nothing_is_made: Path) -> None:
+def test_nobody_gets_past_the_handshake_without_the_secret(purpose: StreamPurpose, nothing_is_made: Path) -> None:
     rng, harmful = random.Random(PURPOSES.index(purpose)), pickles(nothing_is_made)
     openings, stolen = hellos(purpose), stolen_proofs(purpose)
     answered = 0
@@ -237,7 +237,7 @@ def test_no_command_of_a_proved_peer_stops_the_state_machine() -> None:
             _, ask = control.decode_ask(control_asks(rng))
         except msgspec.ValidationError:
             continue
-        if isinstance(ask, control.Submit):
+        if isinstance(ask, control.SubmitRequest):
             decided += 1
             result = decode_result(machine.apply(index, 1, encode_command(ask.command)))
             assert getattr(result, "code", None) != "UNKNOWN_SERVER_ERROR"
@@ -257,8 +257,8 @@ async def test_a_forming_request_without_a_proof_learns_and_changes_nothing(
 ) -> None:
     rng, harmful = random.Random(3), pickles(nothing_is_made)
     with open_directory(tmp_path / "data", SystemStorage(), CHANCE) as directory:
-        desk = FormingDesk(directory, ["a:1", "b:1"], SECRET, CHANCE)
-        bare = FormingDesk(directory, ["a:1", "b:1"], None, CHANCE)
+        desk = BootstrapHandler(directory, ["a:1", "b:1"], SECRET, CHANCE)
+        bare = BootstrapHandler(directory, ["a:1", "b:1"], None, CHANCE)
         before = desk.answer()
         hostile = [b"[" * 60_000, b'{"x":' + b"[" * 60_000, b'{"nonce":"\\ud800"}']
         valid = b'{"nonce":"n","asker":"x"}'
@@ -282,7 +282,7 @@ async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
     async def run(function: Any) -> Any:
         return function()
 
-    desk = SnapshotDesk(store, SECRET, "c", run)
+    desk = SnapshotHandler(store, SECRET, "c", run)
     seen = set()
     for _ in range(examples(1_000, by_day=300)):
         index = rng.choice(("1", "", "-1", "9" * 19, "9" * 30, "1;2", "\N{ARABIC-INDIC DIGIT ONE}", "../../x"))

@@ -2,25 +2,30 @@
 
 from random import Random
 
-from ottla.broker.txn.hosted import HostedTransactions
-from ottla.broker.txn.records import EPOCH_MAX, NO_EPOCH, State, TransactionRecord
-from ottla.broker.txn.shard import Outcome
+from ottla.broker.txn.hosted import TransactionCoordinatorContext
+from ottla.broker.txn.records import EPOCH_MAX, NO_EPOCH, TransactionRecord, TransactionState
+from ottla.broker.txn.shard import TransactionResult
 
 LEFT_MAX = 3
 
 
-def use_up_epochs(shard: HostedTransactions, chance: Random) -> int:
+def use_up_epochs(shard: TransactionCoordinatorContext, chance: Random) -> int:
     """Return the number of ids of this shard that have at most LEFT_MAX epochs left now. Raises Refused."""
     records = [
         TransactionRecord(
             name,
             known._replace(
-                epoch=EPOCH_MAX - chance.randint(0, LEFT_MAX), state=State.EMPTY, started_ms=-1, last_epoch=NO_EPOCH
+                epoch=EPOCH_MAX - chance.randint(0, LEFT_MAX),
+                state=TransactionState.EMPTY,
+                started_ms=-1,
+                last_epoch=NO_EPOCH,
             ),
         )
         for name, known in shard.state.transactions.items()
-        if known.state is not State.ONGOING and not known.state.is_decided and known.epoch < EPOCH_MAX - LEFT_MAX
+        if known.state is not TransactionState.ONGOING
+        and not known.state.is_decided
+        and known.epoch < EPOCH_MAX - LEFT_MAX
     ]
     if records:
-        shard.carry_out(Outcome(records))
+        shard.carry_out(TransactionResult(records))
     return len(records)

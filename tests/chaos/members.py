@@ -9,7 +9,7 @@ import ottla.client as ottla
 from ottla.client.admin import Admin
 from ottla.client.administration.rebalancing import DoesNotFit, plan, vacate
 from ottla.log.model import BrokerId
-from ottla.protocol.records import TopicMetadata
+from ottla.protocol.metadata import TopicMetadata
 
 KINDS = ("move", "move", "move", "cancel", "elect", "drain", "undrain", "decommission", "rebalance")
 

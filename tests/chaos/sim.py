@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from ottla.broker.replication.replica import Refused
+from ottla.broker.errors import ApiError
 from ottla.raft.metadata.image import Partition
 from tests.simulation.loop import PROCESS
 from tests.simulation.network import host_of
@@ -330,7 +330,7 @@ async def _use_up_epochs(member: Member, chance: Random) -> int:
     shards = [shard for shard in member.node.parts.transactions.coordinator.shards() if shard.loaded]
     changed = 0
     for shard in shards:
-        with contextlib.suppress(Refused):  # another node leads, or too few replicas are in sync
+        with contextlib.suppress(ApiError):  # another node leads, or too few replicas are in sync
             changed += use_up_epochs(shard, chance)
     return changed
 

@@ -3,14 +3,15 @@
 import re
 from pathlib import Path
 
-from ottla.broker.config import Settings, load_settings, setting_name
+from ottla.broker.config import load_settings
+from ottla.broker.settings import Settings, setting_name
 from ottla.cli.app import make_app
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, Fixed
+from ottla.raft.metadata.config_tables import NEWEST_TABLES, FixedConfig
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 DOCS = Path(__file__).parents[2] / "docs"
 
-CHANGEABLE = {name: rule for name, rule in NEWEST_TABLES.topic.items() if not isinstance(rule, Fixed)}
+CHANGEABLE = {name: rule for name, rule in NEWEST_TABLES.topic.items() if not isinstance(rule, FixedConfig)}
 NODE, TOPIC, SHARE_GROUP, RUNNING = (
     f"\n## {name}\n" for name in ("A node", "A topic", "A share group", "A running node")
 )
@@ -55,7 +56,7 @@ def test_settings_of_share_groups_have_their_defaults() -> None:
 
 def test_settings_that_cannot_be_changed_are_listed_with_their_defaults() -> None:
     text = (DOCS / "configuration.md").read_text().split("can only be set to their defaults:", 1)[1].split("\n\n", 1)[0]
-    fixed = {name: rule.default for name, rule in NEWEST_TABLES.topic.items() if isinstance(rule, Fixed)}
+    fixed = {name: rule.default for name, rule in NEWEST_TABLES.topic.items() if isinstance(rule, FixedConfig)}
     assert dict(re.findall(r"`([a-z0-9.]+)=([a-z0-9-]+)`", text)) == fixed
 
 

@@ -128,10 +128,10 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 @pytest.fixture
 def ottla(secured: Shell, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Shell:
-    async def read(url: str) -> other_registry.Registry:
+    async def read(url: str) -> other_registry.RegistryContent:
         schema_id = int(url.rpartition("/")[2])
         version = {"subject": f"copied-{schema_id}", "version": 1, "id": schema_id, "schema": '"boolean"'}
-        return other_registry.Registry([version], set(), {})
+        return other_registry.RegistryContent([version], set(), {})
 
     monkeypatch.setattr(other_registry, "read", read)
     monkeypatch.chdir(secured.directory)

@@ -12,17 +12,19 @@ from msgspec import structs
 from ottla.cli.cluster.health import _show, observe
 from ottla.cli.cluster.start import _announce, name_the_owner, parse_pairs
 from ottla.cli.cluster.status import _show as _show_status, describe_all, idle_voters, lost_voters, spare_voters
-from ottla.cli.demo import Failed, Tally, check_tallies, read_sources
+from ottla.cli.demo import DemoFailed, FileDigests, check_tallies, read_sources
 from ottla.cli.manage.quorum import rows_of
 from ottla.cli.manage.topics import describe
 from ottla.cli.output import Output
 from ottla.cli.problems import UsageProblem
 from ottla.cli.records.bench import nearest_rank, summarize_latencies
-from ottla.cli.records.places import Moment, parse_place
+from ottla.cli.records.places import TimestampPosition, parse_place
 from ottla.client.admin import ClusterDescription, NodeDescription, PartitionDescription, TopicDescription
 from ottla.protocol.addresses import Address
+from ottla.protocol.admin import ConfigEntry
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import BrokerEndpoint, ConfigEntry, DescribeNodeResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
+from ottla.protocol.nodes import DescribeNodeResponse
 
 VOTERS = [[1, "a", 1], [2, "b", 2], [3, "c", 3]]
 
@@ -136,7 +138,7 @@ def test_where_to_begin() -> None:
         ("17", 17),
     ):
         assert parse_place(text, "--from") == place
-    assert parse_place("@2026-11-01T00:00Z", "--to") == Moment(1_793_491_200_000)
+    assert parse_place("@2026-11-01T00:00Z", "--to") == TimestampPosition(1_793_491_200_000)
     for text in ("-1", "@-1y", "@", "@2026-13-01", "@1", "newest", "", "²"):
         with pytest.raises(UsageProblem):
             parse_place(text, "--from")
@@ -150,7 +152,7 @@ async def test_a_taken_port_names_its_owner() -> None:
     import asyncio
     import os
 
-    from ottla.broker.config import Settings
+    from ottla.broker.settings import Settings
 
     server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
@@ -161,7 +163,7 @@ async def test_a_taken_port_names_its_owner() -> None:
 
 
 def test_a_started_node_names_all_its_addresses(capsys: pytest.CaptureFixture[str]) -> None:
-    from ottla.broker.config import Settings
+    from ottla.broker.settings import Settings
 
     node: Any = SimpleNamespace(settings=Settings(), port=7080, kafka_port=9092, external_kafka=None)
     _announce(node)
@@ -173,7 +175,7 @@ def test_a_started_node_names_all_its_addresses(capsys: pytest.CaptureFixture[st
 
 
 def tally(*lines: tuple[str, bytes]) -> dict[str, tuple[str, int]]:
-    counted = Tally()
+    counted = FileDigests()
     for name, line in lines:
         counted.add(name, line)
     return counted.result()
@@ -183,7 +185,7 @@ def test_the_demonstration_notices_loss_repetition_and_disorder() -> None:
     sent = [("f", b"1"), ("g", b"x"), ("f", b"2")]
     check_tallies(tally(*sent), tally(sent[1], sent[0], sent[2]))  # order matters within a file only
     for wrong in (sent[:2], [*sent, sent[2]], sent[::-1], [*sent, ("h", b"new")], sent[1:2]):
-        with pytest.raises(Failed):
+        with pytest.raises(DemoFailed):
             check_tallies(tally(*sent), tally(*wrong))
 
 

@@ -118,8 +118,8 @@ async def test_records_that_could_not_be_printed_fail_the_command(monkeypatch: p
 def test_dead_jobs_that_are_not_given_back_fail_the_command(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, error: str, code: int
 ) -> None:
-    async def letters(*_: object) -> list[dead_jobs.Letter]:
-        return [dead_jobs.Letter(0, offset, 1, 1, 0, "", None) for offset in (0, 1)]
+    async def letters(*_: object) -> list[dead_jobs.QueueDeadLetter]:
+        return [dead_jobs.QueueDeadLetter(0, offset, 1, 1, 0, "", None) for offset in (0, 1)]
 
     async def revive(*_: object) -> dict[tuple[int, int], ErrorCode]:
         return {(0, 0): ErrorCode.NONE, (0, 1): ErrorCode[error]}

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
-from ottla.client.cluster.coordinator import Coordinator
+from ottla.client.cluster.coordinator import CoordinatorConnection
 
 
 class Asked:
@@ -19,9 +19,9 @@ class Asked:
         self.requests: list[Any] = []
         self.is_cut = self.is_deaf = False
         self.loses: type | None = None
-        ask = Coordinator.ask
+        ask = CoordinatorConnection.ask
 
-        async def noted(coordinator: Coordinator, request: Any, answer_type: Any, *, timeout_s: float) -> Any:
+        async def noted(coordinator: CoordinatorConnection, request: Any, answer_type: Any, *, timeout_s: float) -> Any:
             if not any(request is earlier for earlier in self.requests):  # a retry is the same object
                 self.requests.append(request)
             if self.is_cut:
@@ -31,7 +31,7 @@ class Asked:
                 raise ottla.ConnectionLost("the answer was lost.")
             return answer
 
-        monkeypatch.setattr(Coordinator, "ask", noted)
+        monkeypatch.setattr(CoordinatorConnection, "ask", noted)
 
     def take(self) -> list[type]:
         """Return the types of the requests since the last call."""

@@ -7,41 +7,27 @@ from dataclasses import dataclass, field
 
 from aiohttp import WSMsgType, web
 
-from ottla.log.batch.records import Record, RecordBatch
+from ottla.log.batch.batch_format import Record
+from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, PartitionEpoch, ProducerEpoch, ProducerId, TopicId
 from ottla.log.partition.producer_state import ProducerStateManager
+from ottla.protocol.admin import CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from ottla.protocol.frames import decode_request, encode_frame, split_batches
-from ottla.protocol.records import (
-    BrokerEndpoint,
-    CreateTopicRequest,
-    DeleteTopicRequest,
-    DescribeNodeRequest,
-    DescribeNodeResponse,
-    DivergingEpoch,
-    ErrorResponse,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    FetchResult,
+from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
+from ottla.protocol.produce import (
     InitProducerIdRequest,
     InitProducerIdResponse,
-    ListOffsetsRequest,
-    ListOffsetsResponse,
-    MetadataRequest,
-    MetadataResponse,
-    OffsetResult,
-    PartitionMetadata,
     ProducePartition,
     ProduceRequest,
     ProduceResponse,
     ProduceResult,
-    Request,
-    Response,
-    TopicChanged,
-    TopicMetadata,
 )
+from ottla.protocol.records import ErrorResponse, Request, Response
 from tests.client.fake_groups import FakeGroups
 
 

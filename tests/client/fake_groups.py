@@ -3,21 +3,21 @@
 from dataclasses import dataclass, field
 
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.committed_offsets import (
     CommittedPartition,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    Coordinator,
     FetchedOffset,
-    FindCoordinatorRequest,
-    FindCoordinatorResponse,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetFetchRequest,
     OffsetFetchResponse,
+)
+from ottla.protocol.consumer_groups import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.records import Request, Response
 
 Target = set[tuple[str, int]]

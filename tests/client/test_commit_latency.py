@@ -9,7 +9,7 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
 from ottla.client.metrics import SAMPLES_MAX, Latencies
-from ottla.protocol.groups import OffsetCommitRequest
+from ottla.protocol.committed_offsets import OffsetCommitRequest
 from ottla.protocol.transactions import EndTransactionRequest
 
 DELAYS_S = {OffsetCommitRequest: 1, EndTransactionRequest: 2}

@@ -9,11 +9,13 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.consumer import Consumer, ConsumerRecord, LogTruncated
 from ottla.client.errors import ConfigError, CorruptBatchError, RequestFailed, TopicNotFound
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import CRC_START, HEADER_SIZE
 from ottla.log.batch.checksum import crc32c
-from ottla.log.batch.records import CRC_START, HEADER_SIZE, BatchBuilder, RecordBatch
+from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch, Offset, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchRequest
+from ottla.protocol.fetch import FetchRequest
 from tests.client.fake_broker import FakeCluster, Topic
 
 from ..nobody import NOBODY

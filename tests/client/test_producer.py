@@ -18,10 +18,11 @@ from ottla.client.errors import (
     RequestFailed,
     TopicNotFound,
 )
-from ottla.client.produce.batch import Batch
+from ottla.client.produce.batch import PendingBatch
 from ottla.client.produce.sender import Sender
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import InitProducerIdRequest, MetadataRequest, ProduceRequest
+from ottla.protocol.metadata import MetadataRequest
+from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from tests.client.fake_broker import FakeCluster
 
 from ..nobody import NOBODY
@@ -411,8 +412,8 @@ async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
         async with client.producer(linger_ms=0, acks=acks) as producer:
             await ended(producer.send("t", b"before"))
             with monkeypatch.context() as patch:
-                broken = {"encoding": Batch.encoded, "request": Sender._request, "answer": Sender._settle}[place]
-                owner = Batch if place == "encoding" else Sender
+                broken = {"encoding": PendingBatch.encoded, "request": Sender._request, "answer": Sender._settle}[place]
+                owner = PendingBatch if place == "encoding" else Sender
 
                 def fail(*arguments: object) -> None:
                     raise ZeroDivisionError

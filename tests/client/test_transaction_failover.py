@@ -7,7 +7,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
-from ottla.protocol.groups import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 
 SECONDS_MAX = 60
 

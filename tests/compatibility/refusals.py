@@ -20,7 +20,7 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from ottla.broker.kafka.versions import OF_LOGINS, SERVED, ApiKey
+from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from tests.broker.kafka.kio_bytes import frame_of, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
 from tests.log.builders import batch
@@ -137,7 +137,7 @@ def ask_all(
 ) -> dict[str, list[int] | None]:
     """Return the error codes of each answer by request, version, user and subject, or None for a closed connection."""
     found: dict[str, list[int] | None] = {}
-    keys = set(SERVED) - set(OF_LOGINS) - {ApiKey.API_VERSIONS}
+    keys = set(SUPPORTED_VERSIONS) - set(OF_LOGINS) - {ApiKey.API_VERSIONS}
     for key in sorted(keys, key=lambda key: (key is not ApiKey.FIND_COORDINATOR, key)):  # creates the internal topics
         version = version_of(key)
         if version is None:
@@ -246,7 +246,7 @@ def _recorded_from(own: str, clients: str) -> dict[str, list[int] | None]:
     ids = {name: _uuid(future.result(60).topic_id) for name, future in known.items()}
 
     def version_of(key: ApiKey) -> int | None:
-        return None if key not in newest else min(newest[key], SERVED[key].newest)
+        return None if key not in newest else min(newest[key], SUPPORTED_VERSIONS[key].newest)
 
     about = request_about(request_class(ApiKey.FIND_COORDINATOR, 4), Wanted("open", ids["open"], "ours"))
     while REFUSALS.intersection(_answer(clients, "clerk", ApiKey.FIND_COORDINATOR, about) or ()):

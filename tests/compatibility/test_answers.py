@@ -10,8 +10,8 @@ from uuid import UUID
 import pytest
 
 from ottla.broker.kafka.versions import ApiKey
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.checksum import crc32c
-from ottla.log.batch.records import BatchBuilder
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 

@@ -17,7 +17,7 @@ import kafka
 import kafka.net.sasl.oauth
 import pytest
 
-from ottla.broker.lifecycle.assembly import Parts
+from ottla.broker.lifecycle.assembly import Components
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.raft.metadata.security.commands import AddToken
@@ -55,15 +55,15 @@ def address(ca: str, issuer: Issuer) -> Iterator[str]:
 
     It answers plain text and TLS.
     """
-    made: list[Parts] = []
-    init = Parts.__init__
+    made: list[Components] = []
+    init = Components.__init__
 
-    def remember(parts: Parts, **arguments: Any) -> None:
+    def remember(parts: Components, **arguments: Any) -> None:
         init(parts, **arguments)
         made.append(parts)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Parts, "__init__", remember)
+        patch.setattr(Components, "__init__", remember)
         patch.setenv("SSL_CERT_FILE", ca)
         settings = {"tls_cert": str(Path(ca).with_name("node.pem")), "tls_ca": ca, **issuer.settings}
         with cluster(kafka=True, connections_max_reauth_ms=1_500, **settings) as running:
@@ -74,7 +74,7 @@ def address(ca: str, issuer: Issuer) -> Iterator[str]:
             yield running.kafka_servers[0]
 
 
-def add_token(running: LocalCluster, parts: Parts) -> None:
+def add_token(running: LocalCluster, parts: Components) -> None:
     """Add a token through the node, because there is no request for it yet."""
     import hashlib
 

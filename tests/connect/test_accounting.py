@@ -21,7 +21,7 @@ from ottla.connect.run import make_task, run
 from ottla.connect.table_headers import TABLE, TableHeader
 from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import bury
-from ottla.connect.tasks.ledger import ClusterLedger, forget_positions
+from ottla.connect.tasks.ledger import ClusterOffsetStore, forget_positions
 from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
 
@@ -85,7 +85,7 @@ def of(name, connector, topics=None):
 @asynccontextmanager
 async def running(client, configured):
     """Run a task. The block gets it, and a function that waits for a condition or raises the task's error."""
-    task = make_task(client, configured, ClusterLedger(client, configured.name))
+    task = make_task(client, configured, ClusterOffsetStore(client, configured.name))
     work = asyncio.create_task(task.run())
 
     async def until(condition):
@@ -442,7 +442,7 @@ async def test_a_refused_part_of_a_record_does_not_take_the_others_with_it(clien
         return [Record(name, part) for part in record.value.split(",")]
 
     await client.admin.create_topic(name, partitions=1)
-    ledger = ClusterLedger(client, name)
+    ledger = ClusterOffsetStore(client, name)
     ledger.limits[name] = 200
     task = make_task(client, yielding(name, [Record(name, f"a,{'x' * 200},c")], split), ledger)
     work = asyncio.create_task(task.run())

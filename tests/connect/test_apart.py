@@ -4,7 +4,7 @@ import pytest
 
 from ottla.connect import Bad, Batch, Record
 from ottla.connect.tasks import apart
-from ottla.connect.tasks.apart import write_apart
+from ottla.connect.tasks.apart import write_bisecting
 
 
 def batch(count: int) -> Batch:
@@ -19,7 +19,7 @@ async def test_one_bad_record_among_many_is_found_and_the_order_stays() -> None:
             raise ValueError("617")
         written.extend(record.value for record in part)
 
-    done, bad, error = await write_apart(write, batch(10_000))
+    done, bad, error = await write_bisecting(write, batch(10_000))
     assert (done, error) == (10_000, None)
     assert [each.record.value for each in bad] == [617]
     assert written == [number for number in range(10_000) if number != 617]
@@ -33,7 +33,7 @@ async def test_a_destination_that_goes_away_makes_no_dead_letters() -> None:
             raise ConnectionError("gone")
         written.extend(record.value for record in part)
 
-    done, bad, error = await write_apart(write, batch(1_000))
+    done, bad, error = await write_bisecting(write, batch(1_000))
     assert (done, bad) == (500, [])
     assert isinstance(error, ConnectionError)
     assert written == list(range(500))
@@ -44,7 +44,7 @@ async def test_a_last_record_that_fails_comes_again() -> None:
         if any(record.value == 9 for record in part):
             raise ValueError("9")
 
-    done, bad, error = await write_apart(write, batch(10))
+    done, bad, error = await write_bisecting(write, batch(10))
     assert (done, bad) == (9, []), "nothing says yet that the destination still works"
     assert isinstance(error, ValueError)
 
@@ -60,7 +60,7 @@ async def test_a_record_that_the_connector_refuses_is_bad_at_once(place: int) ->
             if record.value == place:
                 raise Bad(record, "no")
 
-    done, bad, error = await write_apart(write, batch(10))
+    done, bad, error = await write_bisecting(write, batch(10))
     assert (done, error) == (10, None)
     assert [str(each) for each in bad] == ["no"]
     assert calls <= 4
@@ -83,7 +83,7 @@ async def test_a_destination_that_comes_back_meanwhile_makes_no_dead_letters(
             raise error("away")
         written.extend(record.value for record in part)
 
-    done, bad, _ = await write_apart(write, batch(8))
+    done, bad, _ = await write_bisecting(write, batch(8))
     assert bad == []
     assert written == list(range(done))
 
@@ -95,5 +95,5 @@ async def test_a_malformed_record_says_nothing_against_those_before_it() -> None
                 raise Bad(record, "no JSON")
         raise RuntimeError("the disk is full")
 
-    done, bad, error = await write_apart(write, batch(10))
+    done, bad, error = await write_bisecting(write, batch(10))
     assert (done, bad, str(error)) == (0, [], "the disk is full")

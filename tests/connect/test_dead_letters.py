@@ -16,7 +16,7 @@ from tests.client.time_limit import limited
 LIMIT = 100
 
 
-class Outputs(testing.MemoryOutputs):
+class Outputs(testing.MemorySourceOutputs):
     """Accepts no large records in any topic."""
 
     def send(self, record: Record) -> None:
@@ -42,8 +42,8 @@ class Mixed(Source):
 async def test_a_record_that_is_too_large_is_not_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(testing, "MemoryOutputs", Outputs)
-    ledger = testing.MemoryLedger()
+    monkeypatch.setattr(testing, "MemorySourceOutputs", Outputs)
+    ledger = testing.MemoryOffsetStore()
     task = SourceTask(Mixed(), ledger, partial(bury_in_transaction, "logs"), again_s=0, quiet_commit_s=0)
     with pytest.raises(
         ConfigError, match=r"from a.log after position .*3.*1000 bytes are too many for dlq.connect-logs"

@@ -15,7 +15,7 @@ from ottla.connect import Bad, Record
 from ottla.connect.connectors.dlt import DltSink, DltSource
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.testing import MemoryLedger, read_source
+from ottla.connect.testing import MemoryOffsetStore, read_source
 
 pytestmark = pytest.mark.skipif(find_spec("dlt") is None, reason="dlt is not installed")  # it takes long to load
 
@@ -47,7 +47,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.slow
 async def test_an_incremental_resource_goes_on_where_it_was(directory: Path) -> None:
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
 
     async def read(name: str) -> list[Any]:
         settings = {"resource": f"shop_resources:{name}", "every_s": 0}

@@ -24,7 +24,7 @@ from ottla.connect import Waiting
 from ottla.connect.connectors.files import FileSource, source as source_module, text as text_module
 from ottla.connect.settings import configured
 from ottla.connect.tasks.encoding import position_value, unit_key
-from ottla.connect.testing import MemoryLedger, check_source, read_source
+from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
 
 TABLE = 'id,name,amount\n1,Ann,3.5\n2,"Bob, Jr.\nof York",-7\n3,Zoë,0.25\n'
 ROWS = [
@@ -149,7 +149,7 @@ async def test_a_key_that_is_no_column_is_refused(tmp_path: Path) -> None:
 
 async def test_only_what_is_new_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)
-    ledger, path = MemoryLedger(), tmp_path / "a.log"
+    ledger, path = MemoryOffsetStore(), tmp_path / "a.log"
 
     async def new() -> list[bytes | None]:
         count = len(ledger.seen)
@@ -178,7 +178,7 @@ class Restarts:
     """Starts a source again for each call, and returns the new values."""
 
     def __init__(self, directory, pattern="*", **settings):
-        self.ledger = MemoryLedger()
+        self.ledger = MemoryOffsetStore()
         self.make = lambda: source(directory, pattern, **settings)
 
     async def __call__(self):

@@ -15,9 +15,9 @@ from ottla.connect.connectors.http import HttpPollSource, HttpSink, HttpSource
 from ottla.connect.connectors.http.fields import find
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_apart
+from ottla.connect.tasks.apart import write_bisecting
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger, check_sink, check_source
+from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
 from tests.processes.harness import free_ports
 
@@ -62,7 +62,7 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
     monkeypatch.setenv("HOOK", "t0ken")
     address = f"127.0.0.1:{free_ports(1)[0]}"
     settings = {"topic": "hooks", "listen": address, "path": "/in", "key": "order.id", "token": "${env:HOOK}"}
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     source = configured(HttpSource, settings)
     assert isinstance(source, HttpSource)
     reading = SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0)
@@ -98,7 +98,7 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
         assert await post('{"x":"' + "x" * 1_100_000 + '"}') == 413
         assert len(ledger.seen) == 52
 
-        class Broken(MemoryLedger):
+        class Broken(MemoryOffsetStore):
             def begin(self) -> Any:
                 raise ConnectionError("the cluster is away")
 
@@ -149,7 +149,7 @@ async def test_statuses_decide_what_becomes_of_a_record(site: tuple[str, Site]) 
     records.append(Record("t", None, b"k/0", partition=0, offset=4))
     try:
         server.statuses["v1"] = 422
-        outcome = await write_apart(sink.write, Batch(records))  # type: ignore[arg-type]
+        outcome = await write_bisecting(sink.write, Batch(records))  # type: ignore[arg-type]
         assert (outcome.done, outcome.error) == (5, None)
         assert [str(bad) for bad in outcome.bad] == ["127.0.0.1/t/k/1 answered 422 Unprocessable Entity: no"]
         assert sorted(server.requests) == [
@@ -161,7 +161,7 @@ async def test_statuses_decide_what_becomes_of_a_record(site: tuple[str, Site]) 
             ("PUT", "/t/k/3", "v3"),
         ], "only the bad one was sent again"
         server.statuses = defaultdict(lambda: 503)
-        outcome = await write_apart(sink.write, Batch(records[:3]))  # type: ignore[arg-type]
+        outcome = await write_bisecting(sink.write, Batch(records[:3]))  # type: ignore[arg-type]
         assert (outcome.done, outcome.bad) == (0, [])
     finally:
         await sink.close()

@@ -22,7 +22,7 @@ from ottla.connect.connectors.http.session import PAUSES, retry_after_s
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger, check_sink, check_source, read_source
+from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
 from tests.processes.harness import free_ports
 
@@ -148,7 +148,7 @@ async def test_a_server_that_refuses_for_a_while_gets_everything(server: Server)
     assert found == {b"a", b"", b"b"}
 
 
-async def poll(url: str, ledger: MemoryLedger | None = None, **settings: Any) -> list[bytes | None]:
+async def poll(url: str, ledger: MemoryOffsetStore | None = None, **settings: Any) -> list[bytes | None]:
     source = configured(HttpPollSource, {"url": url, "topic": "t", "every_s": 0} | settings)
     return [value for _, _, value in await read_source(source, ledger)]
 
@@ -162,7 +162,7 @@ async def test_the_last_page_is_written_once_and_may_grow(server: Server, end: d
         "/?at=c": {"items": [3]} | end,
         "/?at=d": {"items": [5]},
     }
-    url, ledger = f"{server.origin}/?at={{cursor}}", MemoryLedger()
+    url, ledger = f"{server.origin}/?at={{cursor}}", MemoryOffsetStore()
     assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3"]
     server.responses["/?at=c"] = {"items": [3, 3]} | end
     assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3", b"3"]
@@ -196,7 +196,7 @@ async def test_next_urls_are_followed_and_other_origins_get_no_secrets(server: S
         "/d?at=%2F": {"items": [3], "next": f"{server.origin}/e?key=s3cr3t-t0ken"},
         "/e?key=s3cr3t-t0ken": {"items": [4], "next": None},
     }
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     found = await poll(f"{server.origin}/a?key=${{env:TOKEN}}", ledger, items="items", next_url="next", **SECRETS)
     assert found == [b"1", b"2", b"3", b"4"]
     assert b"s3cr3t" not in b"".join(ledger.stored.values())
@@ -237,8 +237,8 @@ async def test_the_source_waits_for_retry_after(server: Server) -> None:
 
 
 @asynccontextmanager
-async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryLedger]]:
-    address, ledger = f"127.0.0.1:{free_ports(1)[0]}", MemoryLedger()
+async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryOffsetStore]]:
+    address, ledger = f"127.0.0.1:{free_ports(1)[0]}", MemoryOffsetStore()
     source: Any = configured(HttpSource, {"topic": "t", "listen": address} | settings)
     task = asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())
 
@@ -322,7 +322,7 @@ async def test_a_link_keeps_its_encoding_beside_a_secret(server: Server, monkeyp
         "/a?key=s3cr3t+t0/ken": (200, {"Link": "</b?key=s3cr3t%2Bt0%2Fken&t=%2F%3A%20>; rel=next"}),
         "/b?t=%2F%3A%20&key=s3cr3t+t0/ken": [2],
     }
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     assert await poll(f"{server.origin}/a?key=${{env:TOKEN}}", ledger, link_header=True) == [b"1", b"2"]
     assert b"s3cr3t" not in b"".join(ledger.stored.values())
 
@@ -345,7 +345,7 @@ async def test_links_are_parsed_by_their_grammar(server: Server, link: str) -> N
 @pytest.mark.parametrize(("first", "second"), [("/a", None), ("/b", "/b#top"), ("/b", "/a")])
 async def test_a_link_to_a_page_that_was_read_repeats_nothing(server: Server, first: str, second: str | None) -> None:
     server.responses = {"/a": {"v": [1], "@odata.nextLink": first}, "/b": {"v": [2], "@odata.nextLink": second}}
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     for _ in range(2):
         found = await poll(f"{server.origin}/a", ledger, items="v", next_url="@odata.nextLink")
         assert found == ([b"1", b"2"] if second else [b"1"])

@@ -13,9 +13,9 @@ from ottla.connect.configuration import read_file
 from ottla.connect.model import CaughtUp, Position, Waiting
 from ottla.connect.run import make_task
 from ottla.connect.settings import configured
-from ottla.connect.tasks.ledger import ClusterLedger
+from ottla.connect.tasks.ledger import ClusterOffsetStore
 from ottla.connect.tasks.source_task import NO_RESPONSE, SourceTask
-from ottla.connect.testing import MemoryLedger
+from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.test_kafka import ALONE, confluent
@@ -248,7 +248,7 @@ def mirror_file(kafka, directory, pattern):
 
 async def copy(client, file, count, between=None, group="connect"):
     """Run the source until it has copied so many records and is idle. ``between`` is called when it is first idle."""
-    task = make_task(client, read_file(file)[0], ClusterLedger(client, "old", group, f"{group}-offsets"))
+    task = make_task(client, read_file(file)[0], ClusterOffsetStore(client, "old", group, f"{group}-offsets"))
     running = asyncio.create_task(task.run())
     try:
         while task.records < count or not task.is_idle:
@@ -304,7 +304,7 @@ async def test_the_source_stops_at_a_record_that_it_cannot_copy(kafka, ottla_clu
     file = mirror_file(kafka, tmp_path, "small")
     async with connect(ottla_cluster) as client:
         await client.admin.create_topic("small", partitions=1)
-        ledger = ClusterLedger(client, "old")
+        ledger = ClusterOffsetStore(client, "old")
         with pytest.raises(RecordTooLarge):  # which tells the ledger the limit
             await make_task(client, read_file(file)[0], ledger).run()
         with pytest.raises(OttlaError, match=r"max\.message\.bytes=1048588"):
@@ -399,7 +399,7 @@ async def test_an_idle_source_waits_while_the_cluster_is_silent(kafka, monkeypat
     monkeypatch.setattr(f"{SOURCE}.PING_S", 0.1)
     monkeypatch.setattr(f"{SOURCE}.RESPONSE_S", 0.5)
     kafka.create("idle")
-    task = SourceTask(kafka.source("idle"), MemoryLedger(), None)
+    task = SourceTask(kafka.source("idle"), MemoryOffsetStore(), None)
     async with running_task(task):
         await until(lambda: task.is_idle)
         kafka.broker._process.send_signal(signal.SIGSTOP)

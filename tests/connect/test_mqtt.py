@@ -12,26 +12,26 @@ from ottla.connect import Bad, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger, MemoryOutputs
+from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
 from tests.client.time_limit import limited
 from tests.connect.servers import mosquitto
 
 
-class FailingLedger(MemoryLedger):
+class FailingLedger(MemoryOffsetStore):
     @asynccontextmanager
-    async def begin(self) -> AsyncIterator[MemoryOutputs]:
-        yield MemoryOutputs()
+    async def begin(self) -> AsyncIterator[MemorySourceOutputs]:
+        yield MemorySourceOutputs()
         raise ConnectionError("nothing was stored")
 
 
-def begin(url: str, ledger: MemoryLedger) -> "asyncio.Task[None]":
+def begin(url: str, ledger: MemoryOffsetStore) -> "asyncio.Task[None]":
     from ottla.connect.connectors.mqtt import MqttSource
 
     source = configured(MqttSource, {"url": url, "filters": "rooms/+/heat", "topic": "heat"})
     return asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())  # type: ignore[arg-type]
 
 
-async def until(ledger: MemoryLedger, task: "asyncio.Task[None]", count: int) -> list[Any]:
+async def until(ledger: MemoryOffsetStore, task: "asyncio.Task[None]", count: int) -> list[Any]:
     while len(ledger.seen) < count:
         if task.done():
             task.result()
@@ -54,7 +54,7 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
         def publish(text: str) -> None:
             publisher.publish("rooms/1/heat", text, qos=1).wait_for_publish()
 
-        ledger = MemoryLedger()
+        ledger = MemoryOffsetStore()
         task = begin(url, ledger)
         while not ledger.seen:  # until it has subscribed
             publish("warm")
@@ -79,7 +79,7 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
 async def test_an_address_of_something_else_is_refused() -> None:
     pytest.importorskip("paho.mqtt")
     with pytest.raises(ConfigError, match="url is not the address of an MQTT broker"):
-        await begin("http://127.0.0.1", MemoryLedger())
+        await begin("http://127.0.0.1", MemoryOffsetStore())
 
 
 @pytest.mark.real_system
@@ -88,7 +88,7 @@ async def test_each_source_has_its_session_and_gets_a_retained_message_once() ->
     with mosquitto() as url:
         from paho.mqtt import publish
 
-        ledgers = {"doors": MemoryLedger(), "meters": MemoryLedger()}
+        ledgers = {"doors": MemoryOffsetStore(), "meters": MemoryOffsetStore()}
 
         async def send(topic: str, text: str, retain: bool = False) -> None:
             port = int(url.rpartition(":")[2])
@@ -185,7 +185,7 @@ async def test_a_message_whose_topic_is_no_text_is_a_dead_letter_and_is_acknowle
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         url = f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         source = check_connector("doors", {"use": "mqtt-source", "url": url, "filters": "a/#", "topic": "t"}).make()
-        ledger, dead = MemoryLedger(), list[Bad]()
+        ledger, dead = MemoryOffsetStore(), list[Bad]()
         task = SourceTask(source, ledger, lambda _, bad: dead.append(bad), quiet_commit_s=0)  # type: ignore[arg-type]
         running = asyncio.create_task(task.run())
         try:

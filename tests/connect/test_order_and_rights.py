@@ -12,7 +12,7 @@ from ottla.connect import Bad, Record, Source, letters
 from ottla.connect.run import _Run, make_task
 from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, bury
 from ottla.connect.tasks.encoding import position_value, unit_key
-from ottla.connect.tasks.ledger import ClusterLedger, create_compacted, forget_positions, read_positions
+from ottla.connect.tasks.ledger import ClusterOffsetStore, create_compacted, forget_positions, read_positions
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
 from ottla.connect.workers.task_program import Failure, TaskSpec
 from tests.client.time_limit import limited
@@ -40,7 +40,7 @@ def denied(client, monkeypatch):
 
 
 async def positions(client, name):
-    return sorted((await ClusterLedger(client, name, offsets=name).positions()).values())
+    return sorted((await ClusterOffsetStore(client, name, offsets=name).positions()).values())
 
 
 async def retry(client, name, source=None):
@@ -86,7 +86,7 @@ async def test_no_stale_position_wins_in_a_topic_that_has_grown(client, name):
                 await producer.send(name, value, key, partition=partition, timestamp_ms=time_ms)
     assert await positions(client, name) == [2, 2]
     await client.admin.grow_topic(name, 7)
-    ledger = ClusterLedger(client, name, offsets=name)
+    ledger = ClusterOffsetStore(client, name, offsets=name)
     await ledger.positions()
     async with ledger.begin() as outputs:
         outputs.store("a", 3)
@@ -103,7 +103,7 @@ async def test_a_mirror_leaves_out_the_topics_of_connect_unless_it_renames_them(
 
     source = KafkaSource()
     source.patterns = ["*"]
-    make_task(client, of(name, source), ClusterLedger(client, name, "g", "places"))
+    make_task(client, of(name, source), ClusterOffsetStore(client, name, "g", "places"))
     names = ["connect-offsets", "connect-configs", "g-status", "places", f"dlq.connect-{name}", "connect-x"]
     assert list(filter(source.matches, names)) == ["connect-x"]
     source.topic = "old.{topic}"
@@ -122,7 +122,7 @@ async def test_a_mirror_adopts_a_copy_without_describe_configs(client, name, den
 
 @limited
 async def test_a_source_and_a_retry_need_no_describe_configs(client, name, denied):
-    await ClusterLedger(client, "other").positions()
+    await ClusterOffsetStore(client, "other").positions()
     await drain(client, yielding(name, [Record(name, "bad", "k")]))
     await drain(client, of(name, Appending()))
     assert await retry(client, name) == (1, [])

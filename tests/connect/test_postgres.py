@@ -14,9 +14,9 @@ from ottla.connect.model import Batch
 from ottla.connect.preview import preview
 from ottla.connect.secrets import Secret
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_apart
+from ottla.connect.tasks.apart import write_bisecting
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger, check_sink
+from ottla.connect.testing import MemoryOffsetStore, check_sink
 from tests.client.time_limit import limited
 
 TABLE = """
@@ -33,7 +33,7 @@ def source(url: str, **settings: Any) -> Any:
     return configured(PostgresSource, {"url": url, "tables": "things", "topic": "{table}", **settings})
 
 
-async def until(ledger: MemoryLedger, task: "asyncio.Task[None]", count: int) -> list[tuple[str | None, Any]]:
+async def until(ledger: MemoryOffsetStore, task: "asyncio.Task[None]", count: int) -> list[tuple[str | None, Any]]:
     """Wait for so many records, and return their keys and values."""
     while len(ledger.seen) < count:
         if task.done():
@@ -42,7 +42,7 @@ async def until(ledger: MemoryLedger, task: "asyncio.Task[None]", count: int) ->
     return [(key and key.decode(), value and json.loads(value, parse_float=str)) for _, key, value in ledger.seen]
 
 
-async def caught_up(ledger: MemoryLedger, task: "asyncio.Task[None]") -> None:
+async def caught_up(ledger: MemoryOffsetStore, task: "asyncio.Task[None]") -> None:
     """Wait until a source has stored that it has nothing left to copy."""
     while not any(
         each["copied"] == dict.fromkeys(each["tables"], True) for each in (await ledger.positions()).values()
@@ -52,7 +52,7 @@ async def caught_up(ledger: MemoryLedger, task: "asyncio.Task[None]") -> None:
         await asyncio.sleep(0.01)
 
 
-def begin(url: str, ledger: MemoryLedger, **settings: Any) -> "asyncio.Task[None]":
+def begin(url: str, ledger: MemoryOffsetStore, **settings: Any) -> "asyncio.Task[None]":
     def bury(outputs: Any, bad: Exception) -> None:
         outputs.send(Record("dead", json.dumps(str(bad))))
 
@@ -69,7 +69,7 @@ async def end(task: "asyncio.Task[None]") -> None:
 async def test_rows_and_changes_come_once_though_the_source_stops(url: str, database: Any) -> None:
     await database.execute(TABLE)
     await database.execute("INSERT INTO things (id, name) SELECT n, 'old ' || n FROM generate_series(1, 1200) n")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger)
     found = await until(ledger, task, 1200)
     assert [value["name"] for _, value in found] == [f"old {number}" for number in range(1, 1201)]
@@ -99,7 +99,7 @@ async def test_values_keep_every_digit_in_rows_and_in_changes(url: str, database
         """ '{"a": [1.10]}', repeat('x', 10000), '\\x00ff'"""
     )
     await database.execute(f"INSERT INTO things VALUES ({row})")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger)
     await until(ledger, task, 1)
     await database.execute("DELETE FROM things")
@@ -137,7 +137,7 @@ async def test_what_is_missing_is_named(url: str, database: Any) -> None:
         ({"slot": "My Slot"}, "slot is 'My Slot'"),
     ):
         with pytest.raises(ConfigError, match=message):
-            await begin(url, MemoryLedger(), **settings)
+            await begin(url, MemoryOffsetStore(), **settings)
     with pytest.raises(ConfigError, match="url is not the address of a database"):
         await connected(Secret("127.0.0.1:1"))
     with pytest.raises(ConfigError, match="url contains a secret"):
@@ -155,7 +155,7 @@ async def test_a_value_that_no_column_can_have_is_a_dead_letter_at_once(url: str
     records = [Record("t", f'{{"id": {price}, "price": "{price}"}}'.encode(), offset=price) for price in (1, 2)]
     records.append(Record("t", b'{"id": 3, "price": "1.5"}', offset=3))
     try:
-        outcome = await write_apart(sink.write, Batch(records))
+        outcome = await write_bisecting(sink.write, Batch(records))
     finally:
         await sink.close()
     assert (outcome.done, outcome.error) == (3, None)
@@ -174,14 +174,14 @@ async def test_missing_rights_are_named(url: str, database: Any) -> None:
         ("may not create the publication of_ann", "ALTER TABLE things ENABLE ROW LEVEL SECURITY, OWNER TO tester"),
     ):
         with pytest.raises(ConfigError, match=message):
-            await begin(theirs, MemoryLedger(), slot="of_ann")
+            await begin(theirs, MemoryOffsetStore(), slot="of_ann")
         assert not (
             await database.execute("SELECT FROM pg_publication UNION SELECT FROM pg_replication_slots")
         ).rowcount
         await database.execute(remedy)
     await database.execute("GRANT SELECT ON things TO ann")
     with pytest.raises(ConfigError, match="row-level security may hide rows of public"):
-        await begin(theirs, MemoryLedger(), slot="of_ann")
+        await begin(theirs, MemoryOffsetStore(), slot="of_ann")
 
 
 @limited
@@ -198,7 +198,7 @@ async def test_a_preview_leaves_the_position_of_a_stopped_source_alone(url: str,
     rows = ['public.things 1 {"id":1}', 'public.things 2 {"id":2}']
     assert await preview(shown, "", 5) == rows
     assert await slots() == []
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger)
     await until(ledger, task, 2)
     await end(task)
@@ -233,9 +233,9 @@ async def test_a_killed_sink_leaves_the_right_rows(url: str, database: Any) -> N
 
 def test_a_snapshot_sees_transactions_by_the_lower_half_of_their_numbers() -> None:
     pytest.importorskip("psycopg", reason="psycopg is not installed")
-    from ottla.connect.connectors.postgres.pieces import Snapshot
+    from ottla.connect.connectors.postgres.pieces import TransactionSnapshot
 
-    snapshot = Snapshot.parse(f"{(3 << 32) - 2}:{(3 << 32) + 4}:{(3 << 32) - 2},{(3 << 32) + 1}")
+    snapshot = TransactionSnapshot.parse(f"{(3 << 32) - 2}:{(3 << 32) + 4}:{(3 << 32) - 2},{(3 << 32) + 1}")
     assert [number for number in (2**32 - 3, 2**32 - 2, 2**32 - 1, 0, 1, 2, 3, 4, 5) if snapshot.sees(number)] == [
         2**32 - 3,
         2**32 - 1,
@@ -258,7 +258,7 @@ async def test_pieces_and_changes_come_to_the_same_table_though_the_source_stops
     )
     await database.execute("INSERT INTO things SELECT i, chr(65 + i % 7), 0 FROM generate_series(1, 1000) i")
     await database.execute("INSERT INTO more SELECT generate_series(1, 120)")
-    ledger, chance, changes = MemoryLedger(), random.Random(7), 0
+    ledger, chance, changes = MemoryOffsetStore(), random.Random(7), 0
 
     async def change() -> None:
         nonlocal changes
@@ -305,7 +305,7 @@ async def test_tables_that_nobody_reads_do_not_fill_the_servers_disk(
 ) -> None:
     monkeypatch.setattr("ottla.connect.connectors.postgres.stream.MOVE_ON_BYTES", 1 << 20)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY); CREATE TABLE busy (text text)")
-    task = begin(url, MemoryLedger())
+    task = begin(url, MemoryOffsetStore())
     behind = "pg_wal_lsn_diff(pg_current_wal_lsn(), confirmed_flush_lsn)"
     left = f"SELECT coalesce(max({behind}), 1e9) FROM pg_replication_slots"
     for _ in range(3):
@@ -319,7 +319,7 @@ async def test_tables_that_nobody_reads_do_not_fill_the_servers_disk(
 @limited
 async def test_a_slot_that_has_lost_changes_is_no_silent_gap(url: str, database: Any) -> None:
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger)
     await database.execute("INSERT INTO things VALUES (1)")
     await until(ledger, task, 1)
@@ -363,12 +363,12 @@ async def test_two_sources_do_not_take_a_slot_from_each_other(
 ) -> None:
     monkeypatch.setattr("ottla.connect.connectors.postgres.publication.FREE_S", 0.1)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger)
     await database.execute("INSERT INTO things VALUES (1)")
     await until(ledger, task, 1)
     with pytest.raises(OttlaError, match="another connection reads the slot ottla"):
-        await begin(url, MemoryLedger())
+        await begin(url, MemoryOffsetStore())
     await database.execute("INSERT INTO things VALUES (2)")
     await until(ledger, task, 2)
     await end(task)

@@ -8,9 +8,9 @@ from ottla.client import ConfigError, OttlaError
 from ottla.connect import Record
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_apart
+from ottla.connect.tasks.apart import write_bisecting
 from ottla.connect.tasks.encoding import encoded
-from ottla.connect.testing import MemoryLedger
+from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.test_postgres import begin, end, source, until
 
@@ -34,7 +34,7 @@ async def write(url: str, records: list[Record], table: str = "copies") -> Any:
             Record(each.topic, encoded(each.value), encoded(each.key), partition=0, offset=start + number)
             for number, each in enumerate(records)
         )
-        return await write_apart(sink.write, batch)  # type: ignore[arg-type]
+        return await write_bisecting(sink.write, batch)  # type: ignore[arg-type]
     finally:
         await sink.close()
 
@@ -46,7 +46,7 @@ async def test_a_large_column_that_an_update_did_not_touch_is_absent_and_sinks_l
     await database.execute(f"CREATE TABLE things ({COLUMNS}); CREATE TABLE copies ({COLUMNS})")
     await database.execute("ALTER TABLE things ALTER large SET STORAGE EXTERNAL")
     await database.execute("INSERT INTO things VALUES (1, 'old', repeat('x', 10000))")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger, unchanged_columns="omit")
     await until(ledger, task, 1)
     await database.execute("UPDATE things SET name = 'new'")
@@ -65,7 +65,7 @@ async def test_a_large_column_that_an_update_did_not_touch_is_absent_and_sinks_l
 @limited
 async def test_a_column_that_is_added_in_mid_stream_arrives(url: str, database: Any) -> None:
     await database.execute(f"CREATE TABLE things ({COLUMNS}); INSERT INTO things VALUES (1)")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger, migrations="warn")
     await until(ledger, task, 1)
     await database.execute("UPDATE things SET name = 'new'")
@@ -87,7 +87,7 @@ async def test_extreme_values_come_back_and_the_last_change_of_a_key_wins(url: s
         "(3, 123456789012345678901234567890.123456789, 0.1, '1900-01-01 00:00:00+00', '9999-12-31', null, false)",
     ]
     await database.execute(f"INSERT INTO things VALUES {', '.join(values)}")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger)
     await until(ledger, task, 3)
     async with database.transaction():
@@ -137,7 +137,7 @@ async def test_a_removed_source_leaves_no_slot_and_a_stopped_one_says_what_it_ho
     url: str, database: Any
 ) -> None:
     await database.execute(f"CREATE TABLE things ({COLUMNS}); INSERT INTO things VALUES (1)")
-    ledger, stopped = MemoryLedger(), source(url)
+    ledger, stopped = MemoryOffsetStore(), source(url)
     assert await stopped.held_back() is None
     task = begin(url, ledger)
     await until(ledger, task, 1)

@@ -11,10 +11,10 @@ from ottla.client import RecordColumns
 from ottla.connect import Batch, Record
 from ottla.connect.model import Records
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_apart
+from ottla.connect.tasks.apart import write_bisecting
 from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.group_inputs import _cut
-from ottla.connect.testing import MemoryLedger
+from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.test_postgres import begin, caught_up, end, source, until
 
@@ -145,7 +145,7 @@ async def test_a_record_that_is_no_row_is_a_dead_letter_wherever_it_is(value: by
         await sink.open()
         values = [b'{"id":%d,"name":"good"}' % n for n in range(4)]
         values[place] = value
-        outcome = await write_apart(
+        outcome = await write_bisecting(
             sink.write, Batch(Record("t", each, b"%d" % n, partition=place, offset=n) for n, each in enumerate(values))
         )
         await sink.close()
@@ -236,7 +236,7 @@ async def test_a_transaction_goes_on_in_its_middle(url: str, database: Any, monk
 async def test_many_updates_with_either_identity(identity: str, url: str, database: Any) -> None:
     await database.execute("CREATE TABLE things (large text, id int PRIMARY KEY, n int)")
     await database.execute(f"ALTER TABLE things ALTER large SET STORAGE EXTERNAL, REPLICA IDENTITY {identity}")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     task = begin(url, ledger, unchanged_columns="omit")
     await database.execute("INSERT INTO things SELECT repeat('x', 3000), i, 0 FROM generate_series(1, 40) i")
     await until(ledger, task, 40)

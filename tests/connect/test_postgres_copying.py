@@ -7,18 +7,18 @@ from typing import Any
 
 import pytest
 
-from ottla.connect.testing import MemoryLedger, MemoryOutputs
+from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
 from tests.client.time_limit import limited
 from tests.connect.test_postgres import begin, caught_up, end, until
 
 
-class DyingLedger(MemoryLedger):
+class DyingLedger(MemoryOffsetStore):
     """Loses the transaction with the number ``dies_at``, and the source's process with it."""
 
     dies_at = 0
 
     @asynccontextmanager
-    async def begin(self) -> AsyncIterator[MemoryOutputs]:
+    async def begin(self) -> AsyncIterator[MemorySourceOutputs]:
         self.dies_at -= 1
         self.is_cut = self.dies_at == 0
         async with super().begin() as outputs:
@@ -58,7 +58,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
     from ottla.connect.connectors.postgres import pieces
 
     monkeypatch.setattr(pieces, "ROWS", 1)
-    begin_piece = pieces.Reader.piece
+    begin_piece = pieces.SnapshotReader.piece
     hanging: list[asyncio.Task[None]] = []
 
     async def change() -> None:
@@ -66,7 +66,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
         async with await psycopg.AsyncConnection.connect(url, autocommit=True, options=wait) as other:
             await other.execute("UPDATE things SET name = 'new' WHERE id = 2")
 
-    async def begin_after_the_change(reader: Any, table: Any, state: Any, on_asked: Any) -> pieces.Piece:
+    async def begin_after_the_change(reader: Any, table: Any, state: Any, on_asked: Any) -> pieces.SnapshotChunk:
         if state.after and not hanging:
             hanging.append(asyncio.create_task(change()))
             waits = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
@@ -74,12 +74,12 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
                 await asyncio.sleep(0.01)
         return await begin_piece(reader, table, state, on_asked)
 
-    monkeypatch.setattr(pieces.Reader, "piece", begin_after_the_change)
+    monkeypatch.setattr(pieces.SnapshotReader, "piece", begin_after_the_change)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, name text)")
     await database.execute("INSERT INTO things VALUES (1, 'old'), (2, 'old')")
     await database.execute("ALTER ROLE tester SET synchronous_commit = local")
     await database.execute("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     try:
         await database.execute("SELECT pg_reload_conf()")
         task = begin(url, ledger)

@@ -13,7 +13,7 @@ from ottla.connect.configuration import check_connector
 from ottla.connect.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, header, parse_table
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger
+from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.postgres_server import server
 
@@ -34,7 +34,7 @@ class Reading:
     """A source with its ledger, which can be started again and again."""
 
     def __init__(self, url, name="shop", **settings):
-        self.name, self.ledger = name, MemoryLedger()
+        self.name, self.ledger = name, MemoryOffsetStore()
         self.settings = {"use": "postgres-source", "url": url, "tables": "things", "topic": "{table}", **settings}
 
     def make(self):
@@ -347,18 +347,18 @@ async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows
 
 @limited
 async def test_a_migration_during_the_start_after_a_reset_is_no_failure(url, database, monkeypatch):
-    from ottla.connect.connectors.postgres.pieces import Reader
+    from ottla.connect.connectors.postgres.pieces import SnapshotReader
 
     await database.execute(THINGS)
     async with Reading(url) as source:
         await source.has([[1, "early"]])
-    sample = Reader.sample
+    sample = SnapshotReader.sample
 
     async def migrated(*arguments):
         await database.execute("ALTER TABLE things RENAME note TO remark; UPDATE things SET remark = 'late'")
         return await sample(*arguments)
 
-    monkeypatch.setattr(Reader, "sample", migrated)
+    monkeypatch.setattr(SnapshotReader, "sample", migrated)
     source.ledger.stored.clear()
     async with source:
         await source.has([[1, "late"]])

@@ -126,7 +126,7 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
     from ottla.connect.connectors.redis import RedisSource, source
 
     monkeypatch.setattr(source, "WAIT_MS", None)
-    ledger = testing.MemoryLedger()
+    ledger = testing.MemoryOffsetStore()
 
     async def read() -> list[bytes | None]:
         before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "short", "value": "v"})
@@ -179,7 +179,7 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
     from ottla.connect.connectors.redis import RedisSource, source
 
     monkeypatch.setattr(source, "WAIT_MS", None)
-    ledger = testing.MemoryLedger()
+    ledger = testing.MemoryOffsetStore()
     async with Redis.from_url(url) as client:
 
         async def read(*numbers: int, deleted: str = "99-0") -> list[bytes | None]:
@@ -213,7 +213,7 @@ async def test_a_stream_that_is_created_again_with_the_same_ids_is_read_from_its
     from ottla.connect.connectors.redis import RedisSource, source
 
     monkeypatch.setattr(source, "WAIT_MS", None)
-    ledger = testing.MemoryLedger()
+    ledger = testing.MemoryOffsetStore()
     async with Redis.from_url(url) as client:
 
         async def read(*values: str) -> list[bytes | None]:

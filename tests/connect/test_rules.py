@@ -16,12 +16,12 @@ from ottla.connect.connectors.singer.writing import run_target
 from ottla.connect.model import Records
 from ottla.connect.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
 from ottla.connect.tasks import calls, progress, source_task
-from ottla.connect.tasks.apart import Policy, write_apart
+from ottla.connect.tasks.apart import FailurePolicy, write_bisecting
 from ottla.connect.tasks.sink_task import SinkTask
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.tasks.supervisor import Supervisor
 from ottla.connect.tasks.transforms import UNCHANGED, chain
-from ottla.connect.testing import MemoryLedger, check_sink, check_source
+from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
 from tests.simulation.loop import SimulatedLoop
 
@@ -55,7 +55,7 @@ async def test_a_destination_error_ends_the_batch_at_once():
         writes.append(part)
         raise DestinationError("no column")
 
-    done, bad, error = await write_apart(write, batch(b"1", b"2", b"3"))
+    done, bad, error = await write_bisecting(write, batch(b"1", b"2", b"3"))
     assert (done, bad, str(error), len(writes)) == (0, [], "no column", 1)
 
 
@@ -70,7 +70,7 @@ async def test_a_record_without_the_new_column_proves_nothing(later, replays):
         written.extend(part)
 
     rows = batch(b'{"id":1,"note":1}', b'{"id":2,"note":1}', later)
-    done, bad, error = await write_apart(write, rows, Policy(replays=replays))
+    done, bad, error = await write_bisecting(write, rows, FailurePolicy(replays=replays))
     assert (done, bad, str(error)) == (0, [], "no column note")
     assert replays or not written, "the position in the destination has not passed them"
 
@@ -83,7 +83,7 @@ async def test_a_destination_that_recovers_during_the_search_makes_no_dead_lette
         if failures >= 0:
             raise RuntimeError("read-only")
 
-    assert (await write_apart(write, batch(*[b"x"] * 8), Policy(replays=True))).bad == []
+    assert (await write_bisecting(write, batch(*[b"x"] * 8), FailurePolicy(replays=True))).bad == []
 
 
 @pytest.mark.parametrize(
@@ -255,7 +255,7 @@ class Scripted(Source):
 
 @limited
 async def test_a_source_is_idle_from_caught_up_until_its_next_record():
-    source, ledger = Scripted(), MemoryLedger()
+    source, ledger = Scripted(), MemoryOffsetStore()
     async with running(SourceTask(source, ledger, None, quiet_commit_s=0)) as task:
         await source.give(CaughtUp())
         await source.give(Position(1))
@@ -283,13 +283,13 @@ async def test_a_call_that_does_not_return_is_logged_as_waiting(monkeypatch, cap
         async def open(self):
             await asyncio.Event().wait()
 
-    async with running(SourceTask(Silent(), MemoryLedger(), None)):
+    async with running(SourceTask(Silent(), MemoryOffsetStore(), None)):
         await until(lambda: caplog.messages)
     assert caplog.messages == ["shop is waiting for the source to open."]
 
 
 def test_many_dead_letters_are_logged_as_a_count(caplog):
-    state = progress.Progress("shop")
+    state = progress.TaskProgress("shop")
     for _ in range(25):
         state.dead_letter(Bad(Record("t"), "no"))
     state.flush()
@@ -312,7 +312,7 @@ async def test_a_source_without_tolerance_stores_nothing_after_its_last_position
             raise ValueError("no")
         return [record]
 
-    source, ledger = Pages(), MemoryLedger()
+    source, ledger = Pages(), MemoryOffsetStore()
     source.errors_tolerance = "none"
     with pytest.raises(ConfigError, match=r"a record for t after position 1 cannot be written.*ValueError: no"):
         await SourceTask(source, ledger, None, refuse).run()
@@ -330,7 +330,7 @@ async def test_a_source_is_not_resumed_while_its_buffer_is_full():
             for yielded in range(1, 100):
                 yield Records("t", [b"k"], [value], yielded)
 
-    class Stuck(MemoryLedger):
+    class Stuck(MemoryOffsetStore):
         @asynccontextmanager
         async def begin(self):
             blocked.set()
@@ -474,8 +474,8 @@ async def test_check_source_finds_a_source_that_ignores_its_position():
 @pytest.mark.parametrize(("valid_s", "lag_s", "waiting"), [(5, 20, "its origin to respond"), (None, 0, "")])
 async def test_the_lag_of_a_silent_origin_counts_from_its_last_response(valid_s, lag_s, waiting):
     source, now_s = Scripted(), 0
-    state = progress.Progress(now_s=lambda: now_s)
-    async with running(SourceTask(source, MemoryLedger(), None, progress=state)) as task:
+    state = progress.TaskProgress(now_s=lambda: now_s)
+    async with running(SourceTask(source, MemoryOffsetStore(), None, progress=state)) as task:
         await source.give(CaughtUp(valid_s))
         now_s = 4
         assert state.lag_s(task._sample()) == 0

@@ -12,7 +12,7 @@ from ottla.connect.connectors.search import SearchSink
 from ottla.connect.connectors.search.sink import _check
 from ottla.connect.model import Batch, DestinationError
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_apart
+from ottla.connect.tasks.apart import write_bisecting
 from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
 from tests.connect.servers import opensearch
@@ -114,7 +114,7 @@ async def check_refusals(url: str) -> None:
     await sink.open()
     values = (b'{"n": 1}', b'{"n": "x"}', b'{"n": 3}', b"no json", b'{"n": 5}')
     try:
-        outcome = await write_apart(
+        outcome = await write_bisecting(
             sink.write, Batch(Record("t", value, b"k", offset=n) for n, value in enumerate(values))
         )  # type: ignore[arg-type]
     finally:
@@ -136,7 +136,7 @@ async def check_held(url: str) -> None:
         async with ClientSession(url, raise_for_status=True) as client:
 
             async def check(cause: str) -> None:
-                outcome = await write_apart(sink.write, batch)
+                outcome = await write_bisecting(sink.write, batch)
                 assert (outcome.done, outcome.bad) == (0, [])
                 assert isinstance(outcome.error, DestinationError)
                 assert cause in str(outcome.error)

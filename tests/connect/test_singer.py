@@ -13,7 +13,7 @@ from ottla.connect import Bad, Batch, Record
 from ottla.connect.connectors.singer import SingerTap, SingerTarget
 from ottla.connect.connectors.singer.writing import messages
 from ottla.connect.settings import configured
-from ottla.connect.testing import MemoryLedger, check_sink, read_source
+from ottla.connect.testing import MemoryOffsetStore, check_sink, read_source
 from tests.client.time_limit import limited
 
 TAP = """
@@ -63,7 +63,7 @@ def tap(command: str, **config: Any) -> SingerTap:
 
 @limited
 async def test_a_tap_goes_on_where_it_was(commands: tuple[str, str]) -> None:
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     assert await read_source(tap(commands[0], until=2), ledger) == [
         ("people", b"%d" % n, b'{"id":%d}' % n) for n in (0, 1)
     ]

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import RecordColumns
 from ottla.connect import Bad, Batch, Sink
-from ottla.connect.tasks.group_inputs import GroupInputs
+from ottla.connect.tasks.group_inputs import SinkGroupInputs
 from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
 
@@ -49,8 +49,8 @@ class Slow(Sink):
 
 def begin(sink: Slow, member: Member) -> "asyncio.Task[None]":
     @asynccontextmanager
-    async def join(opened: Sink) -> AsyncIterator[GroupInputs]:
-        yield GroupInputs(member, opened)  # type: ignore[arg-type]
+    async def join(opened: Sink) -> AsyncIterator[SinkGroupInputs]:
+        yield SinkGroupInputs(member, opened)  # type: ignore[arg-type]
 
     async def bury(bad: list[Bad]) -> None:
         raise AssertionError(bad)

@@ -9,7 +9,7 @@ import pytest
 from ottla.connect import Bad, Record, Source
 from ottla.connect.tasks.encoding import unit_key
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger
+from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 
 
@@ -32,7 +32,7 @@ def refuse(record: Record) -> list[Record]:
 @pytest.mark.parametrize("transform", [drop, refuse])
 @limited
 async def test_a_stream_of_which_nothing_is_left_still_moves_on(transform: Any) -> None:
-    ledger, dead = MemoryLedger(), []
+    ledger, dead = MemoryOffsetStore(), []
     task = SourceTask(Numbers(), ledger, lambda _, bad: dead.append(bad), transform, again_s=0, quiet_commit_s=0)
     running = asyncio.create_task(task.run())
     while (await ledger.positions()) != {unit_key("", ""): 100} and not running.done():

@@ -14,8 +14,8 @@ from ottla.connect import Record
 from ottla.connect.connectors.sqlite import SqliteSink, SqliteSource
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_apart
-from ottla.connect.testing import MemoryLedger, check_sink, check_source, read_source
+from ottla.connect.tasks.apart import write_bisecting
+from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source, read_source
 from tests.client.time_limit import limited
 
 
@@ -58,7 +58,7 @@ async def test_a_killed_source_loses_and_repeats_nothing(file: str) -> None:
 async def test_a_growing_column_shows_changes_also_those_of_the_same_moment(file: str) -> None:
     settings = {"file": file, "tables": "people", "column": "at"}
     run(file, "INSERT INTO people (id, name, at) VALUES (1, 'a', 1), (2, 'b', 1), (9, 'no time', NULL)")
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     await read_source(configured(SqliteSource, settings), ledger)
     run(file, "INSERT INTO people (id, name, at) VALUES (0, 'c', 1)")  # committed later, in the same second
     run(file, "UPDATE people SET name = 'B', at = 2 WHERE id = 2")
@@ -112,7 +112,7 @@ async def test_a_row_that_the_table_refuses_is_a_dead_letter(file: str) -> None:
         sink.write(batch)
 
     try:
-        outcome = await write_apart(write, Batch(records))
+        outcome = await write_bisecting(write, Batch(records))
     finally:
         sink.close()
     assert (outcome.done, outcome.error) == (3, None)

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.connect.model import DestinationError
-from ottla.connect.tasks.sink_positions import Note, Positions, first_offset
+from ottla.connect.tasks.sink_positions import CommitMetadata, PartitionOffsets, first_offset
 from tests.client.time_limit import limited
 from tests.connect.test_table_sinks import copy, lite, person, pg, record  # noqa: F401
 
@@ -19,12 +19,12 @@ def keyless(value):
 @pytest.mark.parametrize(
     ("known", "rewinds", "first", "logged"),
     [
-        (Positions(2, 9, 7, None, Note(7)), True, 2, "from its beginning"),
-        (Positions(2, 9, 7, None, Note(7)), False, 7, "goes on at 7"),
-        (Positions(2, 9, 7), True, 7, ""),
-        (Positions(0, 9, 0, 5), True, 5, "ignores the offset 0"),
-        (Positions(0, 9, 9, 5), True, 5, "ignores the offset 9"),
-        (Positions(0, 9, 3, 5, Note(3)), True, 5, ""),
+        (PartitionOffsets(2, 9, 7, None, CommitMetadata(7)), True, 2, "from its beginning"),
+        (PartitionOffsets(2, 9, 7, None, CommitMetadata(7)), False, 7, "goes on at 7"),
+        (PartitionOffsets(2, 9, 7), True, 7, ""),
+        (PartitionOffsets(0, 9, 0, 5), True, 5, "ignores the offset 0"),
+        (PartitionOffsets(0, 9, 9, 5), True, 5, "ignores the offset 9"),
+        (PartitionOffsets(0, 9, 3, 5, CommitMetadata(3)), True, 5, ""),
     ],
 )
 def test_a_new_destination_and_a_moved_group(caplog, known, rewinds, first, logged):

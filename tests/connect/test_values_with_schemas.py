@@ -15,7 +15,7 @@ from ottla.connect import Bad, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.preview import preview
 from ottla.connect.run import make_task
-from ottla.connect.tasks.ledger import ClusterLedger
+from ottla.connect.tasks.ledger import ClusterOffsetStore
 from ottla.connect.tasks.schemas import NoSchema, SchemaForm
 from tests.client.time_limit import limited
 
@@ -44,12 +44,12 @@ async def test_a_source_writes_avro_and_buries_what_does_not_fit(servers: LocalC
         await client.admin.create_topic("orders", partitions=1)
         remedy = r"orders-value has no schema\. Register one: ottla schema add orders-value FILE"
         with pytest.raises(NoSchema, match=remedy):
-            await make_task(client, connector, ClusterLedger(client, "shop")).run()
+            await make_task(client, connector, ClusterOffsetStore(client, "shop")).run()
         with pytest.raises(ottla.OttlaError, match=remedy):
             await preview(connector, ",".join(servers), 5)
 
         await register(client, "orders", NUMBER, NOTE)
-        running = asyncio.create_task(make_task(client, connector, ClusterLedger(client, "shop")).run())
+        running = asyncio.create_task(make_task(client, connector, ClusterOffsetStore(client, "shop")).run())
         async with client.consumer("orders", value=ottla.Avro()) as consumer:
             assert [(await anext(consumer)).value for _ in range(2)] == [
                 {"number": 1, "note": "tea"},

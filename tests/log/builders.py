@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import BatchBuilder
 from ottla.log.config import LogConfig
 from ottla.log.environment.storage import Storage
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicPartition

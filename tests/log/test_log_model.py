@@ -10,8 +10,8 @@ from itertools import pairwise
 from hypothesis import HealthCheck, Phase, settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import BatchBuilder
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock

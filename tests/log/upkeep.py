@@ -3,10 +3,11 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from ottla.broker.storage.housekeeping import Housekeeper, HousekeepingSettings, RunBlocking
-from ottla.log.batch.records import Record, RecordBatch, batches_in
+from ottla.broker.storage.housekeeping import LogCleaner, LogCleanerSettings, RunBlocking
+from ottla.log.batch.batch_format import Record
+from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, HandClock
@@ -39,19 +40,19 @@ def housekeeper_of(
     clock: HandClock | None = None,
     *,
     memory_bytes: int = 1 << 20,
-    chance: Chance | None = None,
+    chance: RandomSource | None = None,
     run_blocking: RunBlocking = inline,
     must_rest: Callable[[], bool] = lambda: False,
     make_room: Callable[[], None] = lambda: None,
-) -> Housekeeper:
-    return Housekeeper(
+) -> LogCleaner:
+    return LogCleaner(
         logs=manager,
         storage=storage,
         clock=clock or HandClock(),
         chance=chance or SeededChance(),
         high_watermark=high_watermark,
         run_blocking=run_blocking,
-        settings=HousekeepingSettings(dedupe_buffer_bytes=memory_bytes),
+        settings=LogCleanerSettings(dedupe_buffer_bytes=memory_bytes),
         must_rest=must_rest,
         make_room=make_room,
     )

@@ -14,10 +14,12 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 from ottla.client.client import Client, connect
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.frames import decode_response, encode_frame
-from ottla.protocol.records import CreateTopicRequest, FetchPartition, FetchRequest, ProducePartition, ProduceRequest
+from ottla.protocol.produce import ProducePartition, ProduceRequest
 from ottla.wire.frames import frame_header
 
 from .harness import Cluster, NodeProcess

@@ -16,7 +16,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from ottla.client.client import Client, connect
-from ottla.client.cluster.coordinator import GroupCoordinator
+from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.group_consumer import GroupConsumer
 
 from .failover import make_topic, until_in_sync
@@ -104,7 +104,7 @@ class Readers:
 
 
 async def coordinator_node(cluster: Cluster, client: Client) -> NodeProcess:
-    broker = await GroupCoordinator(client.cluster, GROUP)._find()
+    broker = await GroupCoordinatorClient(client.cluster, GROUP)._find()
     port = client.cluster.brokers[broker].port
     return next(node for node in cluster if node.port == port)
 

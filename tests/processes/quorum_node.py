@@ -30,13 +30,13 @@ import msgspec
 from aiohttp import web
 
 from ottla.log.batch.checksum import crc32c
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
-from ottla.raft.consensus.transport import Endpoint
-from ottla.raft.membership.quorum import MetadataQuorum, Outcome, Proposal
+from ottla.raft.consensus.transport import VoterEndpoint
+from ottla.raft.membership.quorum import MetadataQuorum, Proposal, ProposalStatus
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic
 from ottla.raft.metadata.image_codec import image_pieces
 from ottla.raft.peers.handshake import PeerIdentity
@@ -114,7 +114,7 @@ class QuorumNode:
         self._clock = SystemClock()
         self._tasks: set[asyncio.Task[None]] = set()
         voters = {
-            number: Endpoint(address.partition(":")[0], int(address.partition(":")[2]), f"d{number}")
+            number: VoterEndpoint(address.partition(":")[0], int(address.partition(":")[2]), f"d{number}")
             for number, address in enumerate(addresses, 1)
         }
         self._quorum = MetadataQuorum(
@@ -123,7 +123,7 @@ class QuorumNode:
             directory=directory,
             storage=SystemStorage(),
             clock=self._clock,
-            chance=SystemChance(),
+            chance=SystemRandomSource(),
             secret=b"a secret of the tests",
             apply=self._ledger.apply,
             state=StateHooks(self._ledger.capture, self._ledger.restore),
@@ -203,7 +203,7 @@ class QuorumNode:
                 left -= 1
                 began = time.perf_counter()
                 proposal = await self._quorum.propose(command)
-                assert proposal.outcome is Outcome.OK, proposal
+                assert proposal.outcome is ProposalStatus.OK, proposal
                 latencies.append(time.perf_counter() - began)
 
         began = time.perf_counter()

@@ -12,19 +12,13 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.batch.records import BatchBuilder
-from ottla.log.environment.chance import SystemChance
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.frames import PREFIX, decode_response, encode_frame
-from ottla.protocol.records import (
-    ErrorResponse,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    ProducePartition,
-    ProduceRequest,
-    ProduceResponse,
-)
+from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse
+from ottla.protocol.records import ErrorResponse
 
 from .harness import Cluster, NodeProcess, is_ready
 
@@ -56,7 +50,7 @@ def node(tmp_path_factory):
 @pytest.fixture
 async def stream(node):
     async with aiohttp.ClientSession() as session:
-        connection = await Connection.open(session, "127.0.0.1", node.port, SystemChance())
+        connection = await Connection.open(session, "127.0.0.1", node.port, SystemRandomSource())
         yield connection
         await connection.close()
 

@@ -9,10 +9,10 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.batch.records import BatchBuilder
-from ottla.log.environment.chance import SystemChance
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ProducePartition, ProduceRequest, ProduceResult
+from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResult
 
 from .harness import Cluster, NodeProcess
 
@@ -66,7 +66,7 @@ async def fill(node: NodeProcess, topic_id: str) -> tuple[int, ProduceResult]:
     batch = builder.build()
     request = ProduceRequest(-1, 5_000, (ProducePartition(topic_id, 0, len(batch)),))
     async with aiohttp.ClientSession() as session:
-        connection = await Connection.open(session, "127.0.0.1", node.port, SystemChance())
+        connection = await Connection.open(session, "127.0.0.1", node.port, SystemRandomSource())
         stored = 0
         while stored < 1_000:
             (result,) = (await connection.request(request, (batch,), timeout_s=20)).message.partitions

@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from ottla.client.client import connect
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.raft.consensus.codec import RequestVote, encode
 from ottla.raft.membership.forming_desk import PROOF_HEADER
-from ottla.raft.peers.handshake import Introduction, PeerIdentity, introduce
+from ottla.raft.peers.handshake import ClientHandshake, PeerIdentity, introduce
 
 from ..broker.internal_input import mutate, pickles, raft_message, valid_frames
 from .harness import Cluster, NodeProcess
@@ -79,12 +79,12 @@ async def until_closed(ws: aiohttp.ClientWebSocketResponse) -> list[bytes]:
 async def test_without_a_proof_nothing_changes(cluster, tmp_path):
     rng, harmful = random.Random(11), pickles(tmp_path / "made")
     node = cluster.node(1)
-    peer, chance = identity_of(cluster.node(2)), SystemChance()
+    peer, chance = identity_of(cluster.node(2)), SystemRandomSource()
     before = of_disk(node)
     async with aiohttp.ClientSession(f"http://{node.address}") as session:
         for number in range(150):
             purpose = rng.choice(tuple(PATHS))
-            hello = Introduction(peer, purpose, SECRET if number % 3 else b"guessed", chance).hello()
+            hello = ClientHandshake(peer, purpose, SECRET if number % 3 else b"guessed", chance).hello()
             first = hello if rng.random() < 0.5 else mutate(rng, hello, harmful)
             absurd = struct.pack(">Q", 0) + encode(RequestVote(rng.choice((9, 2**62 - 1)), 999, 9, True))
             second = rng.choice([absurd, *harmful, msgspec.msgpack.encode({"type": "proof", "proof": bytes(32)})])
@@ -122,13 +122,13 @@ async def test_a_proved_peer_that_talks_nonsense_loses_its_connection_only(clust
                 data = mutate(rng, valid_frames(rng)[which], harmful)
             broken = data + b"\xc1"  # a byte that msgpack never uses
             async with session.ws_connect(PATHS[purpose]) as ws:
-                await introduce(ws, who, purpose, SECRET, SystemChance())
+                await introduce(ws, who, purpose, SECRET, SystemRandomSource())
                 await ws.send_bytes(struct.pack(">Q", 0) + broken if purpose == "raft" else broken)
                 await until_closed(ws)
                 if purpose != "replica":  # a replica stream of no registered incarnation is closed at once
                     assert ws.close_code == aiohttp.WSCloseCode.PROTOCOL_ERROR
         async with session.ws_connect(PATHS["raft"]) as ws:
-            await introduce(ws, who, "raft", SECRET, SystemChance())
+            await introduce(ws, who, "raft", SECRET, SystemRandomSource())
             absurd = [m for m in (raft_message(rng) for _ in range(3000)) if m.term > 2**40]
             for number, message in enumerate(absurd[:500]):
                 await ws.send_bytes(struct.pack(">Q", number) + encode(message))

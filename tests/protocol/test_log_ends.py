@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.http.read_options import _start
-from ottla.cli.records.places import Last, parse_place, parse_start
+from ottla.cli.records.places import LastPosition, parse_place, parse_start
 from ottla.client import ConfigError, connect
 from ottla.client.administration.offset_targets import check_to
 from ottla.client.consume.group_starts import start_of
@@ -30,7 +30,7 @@ def test_commands_requests_and_programs_know_each_name(name: str, end: str) -> N
 @pytest.mark.parametrize("other", [7, None, "begin", "@-1h", "", timedelta(1)])
 def test_other_places_stay_as_they_are(other: Any) -> None:
     assert with_plain_end(other) is other
-    assert parse_start("-5") == Last(5)
+    assert parse_start("-5") == LastPosition(5)
 
 
 async def test_consumers_begin_and_go_on_at_each_name(ottla_cluster: LocalCluster) -> None:

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.log.model import TopicId, TopicIdPartition
+from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, encode_frame
-from ottla.protocol.records import ReplicaFetchRequest
 from ottla.protocol.short_fetches import (
     SHORT,
     PartitionNumbers,

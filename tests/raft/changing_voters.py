@@ -5,7 +5,7 @@ product they would become observers soon.
 
 Many cuts of the network are aimed: they come at the moment of a change, and separate the nodes so that both sides have
 a majority by the knowledge of some node there. If the rules for changes are right, the sides still decide the same.
-Each tick and each change is also judged at once (watched_voters.py).
+PerElement tick and each change is also judged at once (watched_voters.py).
 """
 
 import itertools
@@ -14,7 +14,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from ottla.raft.consensus.engine import SafeSyncObj
-from ottla.raft.consensus.voter_set import Endpoint, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
 
 from .cluster import Boom, Voter
 from .fuzz import EAGER, _one_step, _surviving
@@ -51,8 +51,8 @@ class ChangingWorld(WatchedWorld):
         self.is_calm = False  # no more changes
         self.doomed = 0  # a leader whose power goes soon
 
-    def endpoint(self, node_id: int) -> Endpoint:
-        return Endpoint("h", node_id, f"d{node_id}")
+    def endpoint(self, node_id: int) -> VoterEndpoint:
+        return VoterEndpoint("h", node_id, f"d{node_id}")
 
     def look_at_leaders(self) -> None:
         """Check that at most one node leads in a term."""

@@ -14,13 +14,13 @@ from typing import Any
 import msgspec
 
 from ottla.raft.consensus.barrier import BarrierTransport
-from ottla.raft.consensus.codec import Message, decode, encode
+from ottla.raft.consensus.codec import RaftMessage, decode, encode
 from ottla.raft.consensus.compaction import CompactionSettings, SnapshotOffer
 from ottla.raft.consensus.engine import SafeSyncObj
-from ottla.raft.consensus.pysyncobj_core import Applied, Timing
+from ottla.raft.consensus.pysyncobj_core import Applied, ElectionTiming
 from ottla.raft.consensus.recovery import open_log
 from ottla.raft.consensus.snapshot import Snapshot, SnapshotDamaged, SnapshotMeta, SnapshotStore, encode_snapshot
-from ottla.raft.consensus.voter_set import Endpoint, VoterHistory, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterHistory, VoterSet
 from ottla.raft.consensus.wal import SEGMENT_BYTES
 
 
@@ -72,7 +72,7 @@ class Wire(BarrierTransport):
         self._world = world
         self._id = node_id
 
-    def deliver(self, node: Any, message: Message) -> bool:
+    def deliver(self, node: Any, message: RaftMessage) -> bool:
         link = (self._id, node.id)
         if link not in self._world.up:
             return False
@@ -102,7 +102,7 @@ class World:
             (a, b): deque() for a in self.ids for b in self.ids if a != b
         }
         self.disks = {i: CrashingStorage(seed=seed * 10 + i, holes=holes) for i in self.ids}
-        self.founders = VoterSet({i: Endpoint("h", i, f"d{i}") for i in self.ids[: voters or size]})
+        self.founders = VoterSet({i: VoterEndpoint("h", i, f"d{i}") for i in self.ids[: voters or size]})
         self.core = core
         self.compaction = compaction
         self.segment_bytes = segment_bytes
@@ -219,7 +219,7 @@ class Voter:
             clock=VirtualClock(world),
             chance=SeededChance(world.random.randrange(1 << 30)),
             apply=self._apply,
-            timing=Timing(),
+            timing=ElectionTiming(),
             snapshot=None if snapshot is None else snapshot.id,
             compaction=world.compaction,
         )

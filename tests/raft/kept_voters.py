@@ -16,14 +16,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
-from ottla.raft.consensus.proposals import Outcome, Proposal, failed, proposal_of
+from ottla.raft.consensus.proposals import Proposal, ProposalStatus, failed, proposal_of
 from ottla.raft.consensus.pysyncobj_core import Applied
-from ottla.raft.consensus.voter_set import Endpoint, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
 from ottla.raft.controller.controller import Controller, ControllerSettings, Heartbeat
-from ottla.raft.controller.quorum_keeper import Wish
-from ottla.raft.controller.quorum_seats import QuorumSeats
-from ottla.raft.membership.identity import DataDirectory, open_directory
-from ottla.raft.membership.seal import Seal
+from ottla.raft.controller.quorum_keeper import VoterPolicy
+from ottla.raft.controller.quorum_seats import VoterManager
+from ottla.raft.membership.identity import LockedDirectory, open_directory
+from ottla.raft.membership.seal import DowngradeGuard
 from ottla.raft.metadata.commands import (
     AlterConfigs2,
     Body,
@@ -35,7 +35,7 @@ from ottla.raft.metadata.commands import (
     decode_command,
 )
 from ottla.raft.metadata.image import empty_image
-from ottla.raft.metadata.results import Done, Registered, Result, decode_result
+from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.levels import FIRST, KNOWN
 from tests.simulation.loop import SimulatedLoop
@@ -85,7 +85,7 @@ class Node(WatchedVoter):
         self.kept, self.host = world, world.hosts[node_id]
         self.host.runs += 1
         self.process = f"n{node_id}#{self.host.runs}"
-        self.seal = Seal(_opened(self.host.disk), self._write_slowly)
+        self.seal = DowngradeGuard(_opened(self.host.disk), self._write_slowly)
         self._listeners: list[Callable[[], None]] = []
         self._announced: object = None
         self.controller = Controller(
@@ -95,7 +95,7 @@ class Node(WatchedVoter):
             settings=SETTINGS,
             probe=world.accepts_connections,
             voters=lambda: self.voters.keys(),
-            seats=QuorumSeats(self, Wish(replace_s=REPLACE_S)),
+            seats=VoterManager(self, VoterPolicy(replace_s=REPLACE_S)),
         )
         for work in (self.controller.run(), self.seal.run(), self._stay_registered()):
             world.watch(world.loop.spawn(self.process, work))
@@ -147,7 +147,7 @@ class Node(WatchedVoter):
     def add_listener(self, callback: Callable[[], None]) -> None:
         self._listeners.append(callback)
 
-    def teach(self, learners: Mapping[int, Endpoint]) -> None:
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
         self.core.teach(learners)
 
     def behind(self, node_id: int) -> int | None:
@@ -172,10 +172,10 @@ async def _outcome(begin: Callable[[Callable[[Applied], None]], str | None], tim
     if (why := begin(lambda applied: None if future.done() else future.set_result(applied))) is not None:
         return failed(why)
     await asyncio.wait([future], timeout=timeout_s)
-    return proposal_of(future.result()) if future.done() else Proposal(Outcome.UNKNOWN, None, None, "TIMEOUT")
+    return proposal_of(future.result()) if future.done() else Proposal(ProposalStatus.UNKNOWN, None, None, "TIMEOUT")
 
 
-def _opened(disk: Any) -> DataDirectory:
+def _opened(disk: Any) -> LockedDirectory:
     with open_directory(DATA, disk, SeededChance()) as directory:
         return directory
 
@@ -244,7 +244,7 @@ class KeptWorld(WatchedWorld):
         leading = [node for node in self.voters.values() if node.is_active]
         return max(leading, key=lambda node: node.term, default=None)
 
-    async def ask(self, leader: Node, body: Body) -> Result | None:
+    async def ask(self, leader: Node, body: Body) -> CommandResult | None:
         """Submit a command to a leader. None means that no answer came."""
         asking = self.loop.spawn(leader.process, leader.controller.submit(Command(0, None, body)))
         await asyncio.wait([asking], timeout=2)

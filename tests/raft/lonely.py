@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ottla.raft.consensus.codec import Message, ResponsePreVote, ResponseVote
+from ottla.raft.consensus.codec import RaftMessage, ResponsePreVote, ResponseVote
 
 from .cluster import Voter, World
 
@@ -13,12 +13,12 @@ class Lonely(World):
     def __init__(self, size: int) -> None:
         super().__init__(1, size)
         self.one: Voter = self.voters[1]
-        self.sent: list[tuple[int, Message]] = []
+        self.sent: list[tuple[int, RaftMessage]] = []
         transport: Any = self.one.core._barrier
         self.mesh()
         transport.deliver = lambda node, message: self.sent.append((node.id, message)) or True
 
-    def hear(self, sender: int, message: Message) -> None:
+    def hear(self, sender: int, message: RaftMessage) -> None:
         self.one.core.receive(sender, message)
 
     def sync(self) -> None:

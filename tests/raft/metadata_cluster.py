@@ -21,10 +21,10 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.events import Event
 from ottla.raft.metadata.image import Listener, MetadataImage, Partition
 from ottla.raft.metadata.results import (
+    CommandResult,
     Done,
     Refused,
     Registered,
-    Result,
     decode_result,
 )
 from ottla.raft.metadata.state_machine import MetadataStateMachine
@@ -49,7 +49,7 @@ class Cluster:
     def image(self) -> MetadataImage:
         return self.machine.image
 
-    def __call__(self, body: Body, requester: Requester | None = None) -> Result:
+    def __call__(self, body: Body, requester: Requester | None = None) -> CommandResult:
         self.index += 1
         result = decode_result(self.machine.apply(self.index, 1, encode_command(Command(0, requester, body))))
         assert self.image.index == self.index
@@ -70,7 +70,7 @@ class Cluster:
         damaged: Sequence[tuple[TopicId, int]] | None = None,
         listeners: Sequence[Listener] | None = None,
         machine: str = "",
-    ) -> Result:
+    ) -> CommandResult:
         """Register a broker with the oldest command that has a field for everything given."""
         known = self.image.brokers.get(BrokerId(broker))
         before = known.broker_epoch if known is not None and previous is None else previous
@@ -89,7 +89,9 @@ class Cluster:
             RegisterBroker(BrokerId(broker), incarnation, where, f"b{broker}", 7080, rack, unclean, old, quarantined)
         )
 
-    def register3(self, broker: int, previous: int | None, *, unclean: bool = False, damaged: bool = False) -> Result:
+    def register3(
+        self, broker: int, previous: int | None, *, unclean: bool = False, damaged: bool = False
+    ) -> CommandResult:
         """Register a broker with the third version of the command. ``previous`` is the broker epoch on its disk."""
         lost = ((TOPIC, 0),) if damaged else ()
         return self(
@@ -106,13 +108,13 @@ class Cluster:
             )
         )
 
-    def fence(self, broker: int) -> Result:
+    def fence(self, broker: int) -> CommandResult:
         return self(FenceBroker(BrokerId(broker), self.epoch(broker)))
 
-    def unfence(self, broker: int) -> Result:
+    def unfence(self, broker: int) -> CommandResult:
         return self(UnfenceBroker(BrokerId(broker), self.epoch(broker)))
 
-    def drain(self, broker: int) -> Result:
+    def drain(self, broker: int) -> CommandResult:
         return self(DrainBroker(BrokerId(broker), self.epoch(broker)))
 
     def start(self, *brokers: int, **how: object) -> None:
@@ -120,7 +122,7 @@ class Cluster:
             assert isinstance(self.register(broker, **how), Registered)  # type: ignore[arg-type]
             assert self.unfence(broker) == Done()
 
-    def create(self, *replicas: int, minimum: int | None = None, name: str = "t", number: int = 1) -> Result:
+    def create(self, *replicas: int, minimum: int | None = None, name: str = "t", number: int = 1) -> CommandResult:
         configs = {} if minimum is None else {"min.insync.replicas": str(minimum)}
         assigned = (tuple(BrokerId(replica) for replica in replicas),)
         return self(CreateTopic(name, topic_id(number), assignments=assigned, configs=configs))
@@ -132,7 +134,7 @@ class Cluster:
 
     def alter(
         self, *isr: int, leader: int | None = None, before: Partition | None = None, sequence: int = -1
-    ) -> Result:
+    ) -> CommandResult:
         now = before or self.partition()
         leader = leader or now.leader
         assert leader is not None
@@ -146,5 +148,5 @@ class Cluster:
         return partition.leader, partition.isr, partition.elr
 
 
-def code(result: Result) -> str | None:
+def code(result: CommandResult) -> str | None:
     return result.code if isinstance(result, Refused) else None

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerId, DirectoryId, LeaderEpoch, Offset, TopicId
 from ottla.raft.consensus.recovery import open_log
 from ottla.raft.consensus.snapshot import SnapshotStore
-from ottla.raft.consensus.voter_set import Endpoint
+from ottla.raft.consensus.voter_set import VoterEndpoint
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.controller.log_elections import LogElections, LogEnd, LogReport
 from ottla.raft.membership import rescue
-from ottla.raft.membership.identity import DataDirectory, Voter, open_directory
+from ottla.raft.membership.identity import LockedDirectory, Voter, open_directory
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     AlterPartition,
@@ -35,7 +35,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.events import Event
 from ottla.raft.metadata.image import MetadataImage, Partition, empty_image
 from ottla.raft.metadata.image_codec import decode_image
-from ottla.raft.metadata.results import NodeIdAssigned, ProducerIdBlock, Registered, Result, decode_result
+from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.generation import FIRST_GENERATION
 
@@ -94,7 +94,7 @@ class Quorum:
                 self.brokers.given(self, "leader epoch", state.leader_epoch, "of partition", number)
                 self.brokers.elected(state.leader, number, state.leader_epoch)
 
-    def do(self, body: Body, requester: Requester | None = None) -> Result:
+    def do(self, body: Body, requester: Requester | None = None) -> CommandResult:
         index, command = self.machine.image.index + 1, encode_command(Command(0, requester, body))
         self.brokers.given(self, "index", index)
         self.brokers.given(self, "term", self.term)
@@ -173,7 +173,7 @@ class Quorum:
             raise Boom("all brokers have reported their logs, but a partition has no leader")
 
 
-def _opened(disk: CrashingStorage) -> DataDirectory:
+def _opened(disk: CrashingStorage) -> LockedDirectory:
     with open_directory(DATA, disk, SeededChance()) as directory:
         return directory
 
@@ -198,8 +198,8 @@ def _recover(disk: CrashingStorage, chance: Random) -> tuple[MetadataImage, int]
     while (generation := _opened(disk).identity.generation) == FIRST_GENERATION:
         disk.cut_power_at(chance.randint(1, 80))
         try:
-            heir, tag = rescue.MetadataHeir("c", 2), f"{chance.getrandbits(32):x}"
-            rescue.begin_generation(_opened(disk), FIRST_GENERATION, Endpoint("h", 1), heir, tag)
+            heir, tag = rescue.RecoverableMetadata("c", 2), f"{chance.getrandbits(32):x}"
+            rescue.begin_generation(_opened(disk), FIRST_GENERATION, VoterEndpoint("h", 1), heir, tag)
         except PowerCut:
             pass
         finally:

@@ -9,9 +9,9 @@ import io
 from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
-from ottla.broker.lifecycle.assembly import Parts
-from ottla.cli.backup.create import Wanted, make_backup
-from ottla.cli.backup.restore import Selection, restore
+from ottla.broker.lifecycle.assembly import Components
+from ottla.cli.backup.create import BackupSelection, make_backup
+from ottla.cli.backup.restore import RestoreSelection, restore
 from ottla.client.client import Client, connect
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Buffer
@@ -47,7 +47,7 @@ def live(seed: int, story: Story, **options: Any) -> None:
         raise Violation(failure)
 
 
-def _running(cluster: SimulatedCluster) -> Iterator[tuple[Member, Parts]]:
+def _running(cluster: SimulatedCluster) -> Iterator[tuple[Member, Components]]:
     for member in cluster.running():
         if member.node is not None and member.node.parts is not None:
             yield member, member.node.parts
@@ -116,7 +116,7 @@ class Seats:
                 if member.process == process and all(at[:2] != (host, port) for at in parts.voters.values()):
                     self.cluster.violations.append(f"{process} dials {host}, where none of its voters is")
 
-    def _leader(self) -> Parts | None:
+    def _leader(self) -> Components | None:
         return next((parts for _, parts in _running(self.cluster) if parts.quorum.is_active), None)
 
     def _is_settled(self) -> bool:
@@ -250,17 +250,17 @@ class Restoring:
 
     async def _back_up(self, place: Memory) -> None:
         async with connect(self.cluster.servers) as client:
-            await make_backup(client, place, Wanted())
+            await make_backup(client, place, BackupSelection())
 
     async def _restore(self, place: Memory) -> None:
         async with connect(self.cluster.servers) as client:
             with contextlib.redirect_stderr(io.StringIO()):
-                await restore(client, place, Selection(prefix="new."))
+                await restore(client, place, RestoreSelection(prefix="new."))
             committed, end = await _committed(client, "new.g"), self._end_of("new.t")
         if committed > end:
             raise Violation(f"the restored group is at offset {committed}, but the restored records end at {end}")
 
-    def _replicas(self, topic: str) -> Iterator[tuple[Member, Parts, Any]]:
+    def _replicas(self, topic: str) -> Iterator[tuple[Member, Components, Any]]:
         for member, parts in _running(self.cluster):
             topic_id = parts.machine.image.topics[topic].topic_id
             yield from ((member, parts, each) for key, each in parts.manager.replicas.items() if key[0] == topic_id)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ottla.raft.metadata.config_rules import CLUSTER_ONLY, Rule
+from ottla.raft.metadata.config_rules import CLUSTER_ONLY, ConfigRule
 from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.group_configs import GROUP_CONFIGS
 
@@ -33,14 +33,14 @@ def describe_tables(level: int) -> dict[str, Any]:
     return found | {"defaults": dict(tables.defaults), "cluster only": sorted(CLUSTER_ONLY)}
 
 
-def _rules(what: str, rules: Mapping[str, Rule]) -> dict[str, Any]:
+def _rules(what: str, rules: Mapping[str, ConfigRule]) -> dict[str, Any]:
     return {
         f"{what} {name}": [rule.kind, rule.default, rule.low, rule.high, list(rule.choices), _verdicts(rule)]
         for name, rule in sorted(rules.items())
     }
 
 
-def _verdicts(rule: Rule) -> str:
+def _verdicts(rule: ConfigRule) -> str:
     return digest_of(json.dumps([rule.why_illegal(value) for value in VALUES]))
 
 

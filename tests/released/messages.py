@@ -12,7 +12,7 @@ import msgspec
 from ottla.broker.control import control_messages as control
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus import codec
-from ottla.raft.controller.sessions import Heartbeat, HeartbeatAnswer
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import AllocateProducerIds, Command, Requester
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.peers import handshake
@@ -42,8 +42,8 @@ def examples() -> dict[str, bytes]:
 
 
 def _handshake() -> dict[str, bytes]:
-    introduction = handshake.Introduction(NODE, "raft", None, Nonce())
-    acceptance = handshake.Acceptance(NODE, None, Nonce())
+    introduction = handshake.ClientHandshake(NODE, "raft", None, Nonce())
+    acceptance = handshake.ServerHandshake(NODE, None, Nonce())
     proof = handshake._prove(b"secret", b"introducer", b"first hello", b"second hello")
     return {
         "hello": introduction.hello(),
@@ -58,20 +58,22 @@ def _handshake() -> dict[str, bytes]:
 def _control() -> dict[str, bytes]:
     broker, epoch = BrokerId(2), BrokerEpoch(300)
     command = Command(0, Requester(broker, epoch, 7), AllocateProducerIds(1000), "change")
-    asks: dict[str, control.Ask | control.Answer] = {
-        "heartbeat": control.Beat(Heartbeat(broker, epoch, 301)),
-        "heartbeat-with-digest": control.Beat(Heartbeat(broker, epoch, 301, ImageDigest(300, bytes(32)))),
-        "heartbeat-answer": control.BeatAnswer(HeartbeatAnswer(True, broker, 302, False, False)),
-        "submit": control.Submit(command),
-        "submitted": control.SubmitAnswer("OK", 1, 303, b"result", ""),
-        "barrier": control.Barrier(),
-        "barrier-answer": control.BarrierAnswer(304),
+    asks: dict[str, control.ControlRequest | control.ControlResponse] = {
+        "heartbeat": control.BrokerHeartbeatRequest(Heartbeat(broker, epoch, 301)),
+        "heartbeat-with-digest": control.BrokerHeartbeatRequest(
+            Heartbeat(broker, epoch, 301, ImageDigest(300, bytes(32)))
+        ),
+        "heartbeat-answer": control.BrokerHeartbeatResponse(HeartbeatResult(True, broker, 302, False, False)),
+        "submit": control.SubmitRequest(command),
+        "submitted": control.SubmitResponse("OK", 1, 303, b"result", ""),
+        "barrier": control.BarrierRequest(),
+        "barrier-answer": control.BarrierResponse(304),
     }
     return {name: control.encode(5, ask) for name, ask in asks.items()}
 
 
 def _raft() -> dict[str, bytes]:
-    messages: tuple[codec.Message, ...] = (
+    messages: tuple[codec.RaftMessage, ...] = (
         codec.RequestVote(7, 300, 6, True),
         codec.ResponseVote(7),
         codec.PreVote(7, 300, 6),

@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 import typer
 
-from ottla.broker.config import Settings, setting_name
+from ottla.broker.settings import Settings, setting_name
 from ottla.cli.app import make_app
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, Fixed
+from ottla.raft.metadata.config_tables import NEWEST_TABLES, FixedConfig
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 from .compatible import Entry, Surface
@@ -123,7 +123,7 @@ def describe_group_settings() -> Surface:
 
 def _rule(rule: Any) -> Entry:
     entry: Entry = {"is": "setting", "type": rule.kind, "default": rule.default}
-    if isinstance(rule, Fixed) and rule.kind in ("int", "long"):
+    if isinstance(rule, FixedConfig) and rule.kind in ("int", "long"):
         return entry | {"low": int(rule.default), "high": int(rule.default)}
     if rule.choices:
         return entry | {"choices": list(rule.choices)}

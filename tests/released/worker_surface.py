@@ -38,11 +38,11 @@ async def _connect_worker() -> Surface:
     with noting_routers() as routers, socket.create_server(("127.0.0.1", 0)) as port:
         async with server.serve(port, worker, None, None, mock.Mock()):
             routes = {f"connect {path}": entry for path, entry in describe_routes(routers).items()}
-    return routes | _metrics(connect_figures.Figures(worker).collect())
+    return routes | _metrics(connect_figures.WorkerMetrics(worker).collect())
 
 
 async def _streams_worker() -> Surface:
-    figures = streams_figures.Figures("app", mock.Mock(counts={}), lambda: 0)
+    figures = streams_figures.StreamsMetrics("app", mock.Mock(counts={}), lambda: 0)
     with noting_routers() as routers:
         async with http_port("127.0.0.1:0", figures, store_routes(mock.Mock(), mock.Mock())):
             routes = {f"streams {path}": entry for path, entry in describe_routes(routers).items()}

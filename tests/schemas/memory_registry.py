@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ottla.broker.schemas.preparing import Preparation
 from ottla.broker.schemas.records import decode_record, encode_key, encode_value
-from ottla.broker.schemas.refusals import Refusal
+from ottla.broker.schemas.refusals import RegistryError
 from ottla.broker.schemas.requests import asked_in
 from ottla.broker.schemas.table import SchemaTable
 from ottla.protocol.schemas import SchemasRequest
@@ -39,7 +39,7 @@ class MemoryRegistry:
         try:
             decide = asyncio.run(Preparation(_at_once, lambda: self.level).prepare(self.table, asked_in(request)))
             answer = decide(self.table)
-        except Refusal as refusal:
+        except RegistryError as refusal:
             self.message = f"{refusal} {refusal.hint}"
             return refusal.code
         for record in answer.records:

@@ -6,24 +6,24 @@ from typing import Any
 import pytest
 
 from ottla.schemas import aside
-from ottla.schemas.jobs import Compare, Known
+from ottla.schemas.jobs import Compare, RegisteredSchema
 from ottla.schemas.json_schema import compare
 from ottla.schemas.json_schema.schema import breaks, stored
 from ottla.schemas.json_schema.values import value_checker
-from ottla.schemas.model import READS_OLD, SchemaInvalid, Text
+from ottla.schemas.model import READS_OLD, InvalidSchema, SchemaText
 from ottla.schemas.protobuf import schema as protobuf
 
 from .memory_registry import MemoryRegistry
 
 
-def blocks(count: int, size: object, description: str = "") -> Text:
+def blocks(count: int, size: object, description: str = "") -> SchemaText:
     children = {"type": "array", "items": {"$ref": "#/definitions/block"}}
     parts: dict[str, Any] = {
         f"k{n}": {"type": "object", "properties": {"children": children, "kind": {"const": n}, "size": size}}
         for n in range(count)
     }
     parts["block"] = {"oneOf": [{"$ref": f"#/definitions/{name}"} for name in parts]}
-    return Text(json.dumps({"description": description, "$ref": "#/definitions/block", "definitions": parts}))
+    return SchemaText(json.dumps({"description": description, "$ref": "#/definitions/block", "definitions": parts}))
 
 
 def test_equal_parts_need_no_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,25 +41,27 @@ def test_changed_recursive_alternatives_need_few_steps(monkeypatch: pytest.Monke
 
 def test_small_jobs_have_a_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(aside, "TIMEOUT_S", -1)
-    known = Known("JSON", blocks(2, {}))
-    with pytest.raises(SchemaInvalid, match="could not be checked within"):
+    known = RegisteredSchema("JSON", blocks(2, {}))
+    with pytest.raises(InvalidSchema, match="could not be checked within"):
         aside.do_here_or_aside(Compare("FULL", False, known, ((1, known),)), list)
 
 
 def test_references_in_a_bundle_are_relative_to_their_part() -> None:
-    def bundle(kind: str) -> Text:
+    def bundle(kind: str) -> SchemaText:
         part = {"$id": "address", "properties": {"zip": {"$ref": "#/$defs/zip"}}, "$defs": {"zip": {"type": kind}}}
-        return Text(json.dumps({"$id": "https://example.com/order", "$ref": "address", "$defs": {"address": part}}))
+        return SchemaText(
+            json.dumps({"$id": "https://example.com/order", "$ref": "address", "$defs": {"address": part}})
+        )
 
     stored(bundle("string"))
     assert [each.place for each in breaks(bundle("string"), bundle("integer"), READS_OLD)] == ["zip"]
 
 
 def test_patterns_have_unicode_categories() -> None:
-    check = value_checker(Text(json.dumps({"pattern": r"^(?<first>\p{Lu})[\p{L}-]+$"})))
+    check = value_checker(SchemaText(json.dumps({"pattern": r"^(?<first>\p{Lu})[\p{L}-]+$"})))
     assert check("Änne-Zoë") == ""
     assert r"\p{Lu}" in check("änne")
-    assert "not supported" in value_checker(Text(json.dumps({"pattern": r"\p{Nonsense}"})))("a")
+    assert "not supported" in value_checker(SchemaText(json.dumps({"pattern": r"\p{Nonsense}"})))("a")
 
 
 def test_avro_has_comments() -> None:
@@ -103,13 +105,13 @@ def test_a_version_stays_while_a_deleted_one_refers_to_it() -> None:
 
 @pytest.mark.slow
 def test_protobuf_as_java_writes_it() -> None:
-    def file(content: str) -> Text:
-        return Text(f'syntax = "proto3"; message M {{ {content} }}')
+    def file(content: str) -> SchemaText:
+        return SchemaText(f'syntax = "proto3"; message M {{ {content} }}')
 
     entry = "message ItemsEntry { option map_entry = true; string key = 1; int64 value = 2; }"
     java, usual = file(f"repeated .M.ItemsEntry items = 1; {entry}"), file("map<string, int64> items = 1;")
     assert protobuf.stored(java).identity == protobuf.stored(usual).identity
-    with pytest.raises(SchemaInvalid, match="level 3"):
+    with pytest.raises(InvalidSchema, match="level 3"):
         protobuf.stored(java, level_2=True)
     meta = file('int32 a = 1 [(confluent.field_meta) = { params: [ { key: "k", value: "int16" } ] }];')
     assert "int16" in protobuf.stored(meta, normalize=True).schema
@@ -120,5 +122,5 @@ def test_protobuf_as_java_writes_it() -> None:
     assert protobuf.stored(one).schema == one.schema
     assert protobuf.stored(one).identity != protobuf.stored(two).identity
     assert protobuf.breaks(file("string a = 1;"), one, READS_OLD)
-    with pytest.raises(SchemaInvalid, match="Missing"):
+    with pytest.raises(InvalidSchema, match="Missing"):
         protobuf.stored(file(f"Missing a = 1 [(f) = 1]; {entry}"))

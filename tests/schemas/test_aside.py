@@ -6,9 +6,9 @@ import pytest
 
 from ottla.schemas import aside
 from ottla.schemas.aside import do_here_or_aside
-from ottla.schemas.jobs import Compare, Known, Store
-from ottla.schemas.levels import Verdict
-from ottla.schemas.model import SchemaInvalid, Stored, Text
+from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
+from ottla.schemas.levels import CompatibilityResult
+from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
 
 COUNT = 1_000
 
@@ -18,15 +18,19 @@ def this_process_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(aside, "do", lambda job: pytest.fail("this process does the job"))
 
 
-def of_size(kind: str) -> Known:
+def of_size(kind: str) -> RegisteredSchema:
     properties = {f"property_{number}": {"type": kind} for number in range(COUNT)}
-    return Known("JSON", Text(json.dumps({"type": "object", "properties": properties}, separators=(",", ":"))))
+    return RegisteredSchema(
+        "JSON", SchemaText(json.dumps({"type": "object", "properties": properties}, separators=(",", ":")))
+    )
 
 
 def test_another_process_gives_the_same_answers() -> None:
     old, new = of_size("integer"), of_size("string")
-    assert do_here_or_aside(Store(old), Stored) == Stored(old.text.schema, old.text.schema)
-    found: list[Verdict] = do_here_or_aside(Compare("FULL", False, new, ((7, old),)), list[Verdict])
+    assert do_here_or_aside(Normalize(old), StoredSchema) == StoredSchema(old.text.schema, old.text.schema)
+    found: list[CompatibilityResult] = do_here_or_aside(
+        Compare("FULL", False, new, ((7, old),)), list[CompatibilityResult]
+    )
     assert [(each.version, each.reads_old, len(each.breaks)) for each in found] == [
         (7, True, COUNT),
         (7, False, COUNT),
@@ -43,11 +47,11 @@ def test_another_process_gives_the_same_answers() -> None:
     ],
 )
 def test_a_megabyte_of_nonsense_is_refused(kind: str, text: str) -> None:
-    with pytest.raises(SchemaInvalid, match=r"\w"):
-        do_here_or_aside(Store(Known(kind, Text(text))), Stored)
+    with pytest.raises(InvalidSchema, match=r"\w"):
+        do_here_or_aside(Normalize(RegisteredSchema(kind, SchemaText(text))), StoredSchema)
 
 
 def test_what_takes_too_long_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(aside, "TIMEOUT_S", 0.001)
-    with pytest.raises(SchemaInvalid, match="could not be checked within"):
-        do_here_or_aside(Store(of_size("string")), Stored)
+    with pytest.raises(InvalidSchema, match="could not be checked within"):
+        do_here_or_aside(Normalize(of_size("string")), StoredSchema)

@@ -5,11 +5,11 @@ import json
 import pytest
 
 from ottla.client.schemas.avro_scalars import default_scalar
-from ottla.schemas.avro.compare import breaks
+from ottla.schemas.avro.compare import type_breaks
 from ottla.schemas.avro.parse import parse
 from ottla.schemas.avro.text import to_text
 from ottla.schemas.avro.types import Type
-from ottla.schemas.model import SchemaInvalid
+from ottla.schemas.model import InvalidSchema
 
 from .java_avro import GROUPS, RECORDED
 
@@ -20,7 +20,7 @@ OF_GROUP = [JAVA[sum(map(len, GROUPS[:at])) :][: len(group)] for at, group in en
 def read(schema: object) -> Type | None:
     try:
         return parse(json.dumps(schema))
-    except SchemaInvalid:
+    except InvalidSchema:
         return None
 
 
@@ -37,7 +37,7 @@ def test_verdicts_are_those_of_java(at: int) -> None:
     for reader, java in zip(types, OF_GROUP[at], strict=True):
         for number, writer in enumerate(types):
             if reader is not None and writer is not None:
-                found = breaks(reader, writer)
+                found = type_breaks(reader, writer)
                 assert (not found) is (java["reads"][number] == "1"), (to_text(reader), to_text(writer), found)
 
 
@@ -47,7 +47,7 @@ def test_a_break_names_its_cause_and_its_remedy() -> None:
         '{"type": "record", "name": "Order", "fields":'
         ' [{"name": "number", "type": "string"}, {"name": "price", "type": "double"}]}'
     )
-    number, price = map(str, breaks(new, old))
+    number, price = map(str, type_breaks(new, old))
     assert number == "Order.number was long and is string now. Add a field with another name, and keep this one."
     assert price == 'Order.price is new and has no default. Give it one: "default": ...'
 
@@ -57,7 +57,7 @@ def test_a_break_names_its_cause_and_its_remedy() -> None:
     ["", "{", "[" * 100_000, '{"type": "array", "items": ' * 5_000 + '"int"' + "}" * 5_000, '{"type": 3}', '"x"', "7"],
 )
 def test_nonsense_is_refused_with_a_reason(text: str) -> None:
-    with pytest.raises(SchemaInvalid, match=r"\w"):
+    with pytest.raises(InvalidSchema, match=r"\w"):
         parse(text)
 
 

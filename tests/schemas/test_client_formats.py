@@ -13,7 +13,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
-from ottla.schemas.model import Other, Text
+from ottla.schemas.model import ReferencedSchema, SchemaText
 from ottla.schemas.protobuf.protoc import compiled
 
 CUSTOMER = {"$id": "http://shop/customer.json", "type": "object", "properties": {"name": {"type": "string"}}}
@@ -50,7 +50,7 @@ def test_json_records_are_read(registry: SchemaRegistryClient) -> None:
 
 def message_class(name: str) -> Any:
     """Return a class as protoc would generate it for Python."""
-    files = compiled(Text(SALE, (Other("shop/money.proto", MONEY),))).file
+    files = compiled(SchemaText(SALE, (ReferencedSchema("shop/money.proto", MONEY),))).file
     pool = DescriptorPool()
     for file in files:
         made = FileDescriptorProto.FromString(file.SerializeToString())

@@ -8,13 +8,15 @@ import pytest
 from jsonschema import Draft7Validator
 
 from ottla.schemas.json_schema.schema import breaks, stored
-from ottla.schemas.model import READS_OLD, Direction, Other, SchemaInvalid, Text
+from ottla.schemas.model import READS_OLD, Direction, InvalidSchema, ReferencedSchema, SchemaText
 
 TEXT, NUMBER, WHOLE, NOTHING = ({"type": name} for name in ("string", "number", "integer", "null"))
 
 
-def text(schema: object, **others: object) -> Text:
-    return Text(json.dumps(schema), tuple(Other(name, json.dumps(each)) for name, each in others.items()))
+def text(schema: object, **others: object) -> SchemaText:
+    return SchemaText(
+        json.dumps(schema), tuple(ReferencedSchema(name, json.dumps(each)) for name, each in others.items())
+    )
 
 
 def open_object(*required: str, **properties: object) -> dict[str, Any]:
@@ -171,15 +173,15 @@ def test_references_are_followed_within_and_to_others() -> None:
     ],
 )
 def test_what_is_no_schema_is_refused_with_the_reason(schema: str, cause: str) -> None:
-    with pytest.raises(SchemaInvalid, match=cause):
-        stored(Text(schema))
+    with pytest.raises(InvalidSchema, match=cause):
+        stored(SchemaText(schema))
 
 
 def test_only_normal_texts_are_sorted() -> None:
     spaced = '{ "type":"object",\r\n "properties": {"b": true, "a": {"maximum": 1.50}} }'
-    assert stored(Text(spaced)).schema == '{"type":"object","properties":{"b":true,"a":{"maximum":1.5}}}'
+    assert stored(SchemaText(spaced)).schema == '{"type":"object","properties":{"b":true,"a":{"maximum":1.5}}}'
     sorted_text = '{"properties":{"a":{"maximum":1.5},"b":true},"type":"object"}'
-    assert stored(Text(spaced), normalize=True).schema == sorted_text
+    assert stored(SchemaText(spaced), normalize=True).schema == sorted_text
 
 
 def test_what_fits_reads_every_value() -> None:
@@ -217,7 +219,7 @@ def test_what_fits_reads_every_value() -> None:
 
 
 def test_old_schemas_that_are_not_valid_are_compared() -> None:
-    old = Text(
+    old = SchemaText(
         '{"type": "object", "minProperties": "x", "properties": {"a": {"type": "text"}, "b": {"$ref": "http://gone/"}}}'
     )
     assert stored(old, strict=False).schema.startswith('{"type":"object","minProperties":"x"')

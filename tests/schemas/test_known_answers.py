@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.schemas.known_answers import BYTES_MAX, KEPT_S, KnownAnswers
+from ottla.broker.schemas.known_answers import BYTES_MAX, KEPT_S, ResponseCache
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 FOUND = SchemasResponse(200, b'{"schema": "\\"string\\""}')
@@ -19,7 +19,7 @@ def now():
 
 @pytest.fixture
 def known(now):
-    return KnownAnswers(lambda: now[0])
+    return ResponseCache(lambda: now[0])
 
 
 @pytest.mark.parametrize(

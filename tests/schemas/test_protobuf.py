@@ -10,7 +10,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from ottla.client.schemas.protobuf_json import shown
 from ottla.client.schemas.registry import KnownSchema
-from ottla.schemas.model import READS_OLD, Direction, Other, SchemaInvalid, Text
+from ottla.schemas.model import READS_OLD, Direction, InvalidSchema, ReferencedSchema, SchemaText
 from ottla.schemas.protobuf import protoc
 from ottla.schemas.protobuf.protoc import compiled
 from ottla.schemas.protobuf.schema import breaks, formatted, stored
@@ -58,17 +58,17 @@ EVERYTHING = [
 
 @pytest.mark.parametrize("text", EVERYTHING)
 def test_a_descriptor_and_its_text_are_the_same_schema(text: str) -> None:
-    written = stored(Text(text))
+    written = stored(SchemaText(text))
     assert written.schema == text
-    assert compiled(Text(written.identity)).file[-1] == compiled(Text(text)).file[-1]
-    sent = stored(Text(formatted(Text(text), "serialized")))
+    assert compiled(SchemaText(written.identity)).file[-1] == compiled(SchemaText(text)).file[-1]
+    sent = stored(SchemaText(formatted(SchemaText(text), "serialized")))
     assert sent.schema == sent.identity == written.identity
 
 
 def test_descriptors_of_real_files_are_read() -> None:
     for module in (timestamp_pb2, type_pb2):
         descriptor = base64.b64encode(module.DESCRIPTOR.serialized_pb).decode()
-        assert f"package {module.DESCRIPTOR.package};" in stored(Text(descriptor)).schema
+        assert f"package {module.DESCRIPTOR.package};" in stored(SchemaText(descriptor)).schema
 
 
 def test_only_normal_texts_have_the_order_of_numbers() -> None:
@@ -76,12 +76,12 @@ def test_only_normal_texts_have_the_order_of_numbers() -> None:
         'syntax = "proto3"; message A { ' + order + " }"
         for order in ("int32 a = 1; int32 b = 2;", "int32 b = 2; int32 a = 1;")
     )
-    assert stored(Text(one)).identity != stored(Text(two)).identity
-    assert stored(Text(one), normalize=True) == stored(Text(two), normalize=True)
+    assert stored(SchemaText(one)).identity != stored(SchemaText(two)).identity
+    assert stored(SchemaText(one), normalize=True) == stored(SchemaText(two), normalize=True)
 
 
-def message(fields: str, more: str = "") -> Text:
-    return Text(f'syntax = "proto3"; package shop; message Order {{ {fields} }} {more}')
+def message(fields: str, more: str = "") -> SchemaText:
+    return SchemaText(f'syntax = "proto3"; package shop; message Order {{ {fields} }} {more}')
 
 
 ITEM = "message Item { int64 id = 1; }"
@@ -116,17 +116,17 @@ BOTH = "oneof x { int32 a = 1; int32 b = 2; }"
         (message("oneof x { int32 a = 1; }"), message("oneof x { int32 a = 1; int32 b = 2; }"), ["Order.b"]),
         (message(""), message("oneof x { int32 a = 1; int32 b = 2; }"), []),
         (
-            Text('syntax = "proto3"; package b; message A {}'),
-            Text('syntax = "proto3"; package a; message A {}'),
+            SchemaText('syntax = "proto3"; package b; message A {}'),
+            SchemaText('syntax = "proto3"; package a; message A {}'),
             ["The package"],
         ),
-        (Text("message A { required int32 a = 1; }"), Text("message A {}"), ["A.a"]),
-        (Text("message A {}"), Text("message A { required int32 a = 1; }"), ["A.a"]),
-        (Text("message A { optional int32 a = 1; }"), Text("message A { required int32 a = 1; }"), ["A.a"]),
+        (SchemaText("message A { required int32 a = 1; }"), SchemaText("message A {}"), ["A.a"]),
+        (SchemaText("message A {}"), SchemaText("message A { required int32 a = 1; }"), ["A.a"]),
+        (SchemaText("message A { optional int32 a = 1; }"), SchemaText("message A { required int32 a = 1; }"), ["A.a"]),
         (message("Order next = 1; int32 a = 2;"), message("Order next = 1; string a = 2;"), ["Order.a"]),
     ],
 )
-def test_what_fits_together(new: Text, old: Text, places: list[str]) -> None:
+def test_what_fits_together(new: SchemaText, old: SchemaText, places: list[str]) -> None:
     assert [each.place for each in breaks(new, old, READS_OLD)] == places
 
 
@@ -140,13 +140,13 @@ def test_a_break_names_its_cause_and_its_remedy() -> None:
 def test_another_version_of_an_import_counts_as_a_change() -> None:
     user = 'syntax = "proto3"; import "shop/money.proto"; message Order { shop.Money price = 1; }'
     money = 'syntax = "proto3"; package shop; message Money { %s cents = 1; }'
-    old, new = (Text(user, (Other("shop/money.proto", money % kind),)) for kind in ("int64", "string"))
+    old, new = (SchemaText(user, (ReferencedSchema("shop/money.proto", money % kind),)) for kind in ("int64", "string"))
     assert [each.place for each in breaks(new, old, READS_OLD)] == ["shop.Money.cents"]
 
 
 def test_the_files_of_confluents_clients_are_known() -> None:
     text = 'syntax = "proto3"; import "confluent/meta.proto"; import "confluent/types/decimal.proto";'
-    found = {file.name: file for file in compiled(Text(text)).file}
+    found = {file.name: file for file in compiled(SchemaText(text)).file}
     theirs_are_in = "confluent_kafka.schema_registry.confluent"  # of newer releases
     for module in (pytest.importorskip(f"{theirs_are_in}.{name}_pb2") for name in ("meta", "type.decimal")):
         theirs = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
@@ -166,22 +166,22 @@ def test_the_files_of_confluents_clients_are_known() -> None:
 )
 def test_no_file_of_the_node_is_read(line: str, cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protoc, "_run", lambda folder: pytest.fail("protoc runs"))
-    with pytest.raises(SchemaInvalid, match=cause):
-        stored(Text(f'syntax = "proto3"; {line}'))
+    with pytest.raises(InvalidSchema, match=cause):
+        stored(SchemaText(f'syntax = "proto3"; {line}'))
 
 
 def test_the_name_of_a_reference_stays_within_the_folder() -> None:
     for name in ("../a.proto", "/tmp/a.proto", protoc.MAIN):
-        with pytest.raises(SchemaInvalid):
-            stored(Text(f'syntax = "proto3"; import "{name}";', (Other(name, 'syntax = "proto3";'),)))
+        with pytest.raises(InvalidSchema):
+            stored(SchemaText(f'syntax = "proto3"; import "{name}";', (ReferencedSchema(name, 'syntax = "proto3";'),)))
 
 
 @pytest.mark.parametrize(
     "text", ["message A {", "AAAA", "{}", 'syntax = "proto3"; message A { int32 a = 0; }', "message A {" * 9_000]
 )
 def test_nonsense_is_refused_with_a_reason(text: str) -> None:
-    with pytest.raises(SchemaInvalid, match=r"\w"):
-        stored(Text(text))
+    with pytest.raises(InvalidSchema, match=r"\w"):
+        stored(SchemaText(text))
 
 
 def test_a_message_with_a_type_of_confluents_is_shown_as_json() -> None:
@@ -189,5 +189,5 @@ def test_a_message_with_a_type_of_confluents_is_shown_as_json() -> None:
         'syntax = "proto3"; import "confluent/type/decimal.proto"; message Order { confluent.type.Decimal price = 1; }'
     )
     first_message, price = b"\0", b"\x0a\x04\x0a\x02ab"
-    written = KnownSchema("PROTOBUF", formatted(Text(text), "serialized"))
+    written = KnownSchema("PROTOBUF", formatted(SchemaText(text), "serialized"))
     assert json.loads(shown(first_message + price, written)) == {"price": {"value": base64.b64encode(b"ab").decode()}}

@@ -11,7 +11,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
-from ottla.client.schemas.registry import Registry
+from ottla.client.schemas.registry import SchemaCache
 from ottla.client.testing import LocalCluster
 
 ORDER = {"type": "record", "name": "Order", "namespace": "shop", "fields": [{"name": "number", "type": "long"}]}
@@ -155,6 +155,6 @@ async def test_hidden_schemas_decode_with_hidden_references(servers: LocalCluste
     for subject in ("hidden-bill", "hidden-money"):
         assert ask(servers, "DELETE", f"/subjects/{subject}") == [1]
     async with ottla.connect(list(servers)) as client:
-        registry = Registry(client.cluster)
+        registry = SchemaCache(client.cluster)
         await registry.learn([schema_id])
     assert registry.schema(schema_id).others == (("money", money["schema"]),)

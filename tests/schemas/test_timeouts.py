@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from ottla.broker.concurrency.threads import LOG_WORKERS, Workers
+from ottla.broker.concurrency.threads import LOG_WORKERS, Executors
 from ottla.broker.http import schemas as http
 from ottla.broker.schemas import registrar
 from ottla.broker.schemas.preparing import Preparation
@@ -18,7 +18,7 @@ from ottla.protocol.schemas import SchemasRequest
 
 
 async def test_schema_jobs_leave_the_threads_of_the_logs_free() -> None:
-    workers, release = Workers(), threading.Event()
+    workers, release = Executors(), threading.Event()
     jobs = [workers.run_for_schemas(release.wait) for _ in range(LOG_WORKERS)]
     try:
         assert await asyncio.wait_for(workers.run_for_logs(lambda: "flushed"), 10) == "flushed"
@@ -30,7 +30,7 @@ async def test_schema_jobs_leave_the_threads_of_the_logs_free() -> None:
 
 async def test_a_request_that_gets_no_thread_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registrar, "PREPARE_S", 0)
-    busy = registrar.Registrar.__new__(registrar.Registrar)
+    busy = registrar.SchemaCoordinator.__new__(registrar.SchemaCoordinator)
     busy._preparation = Preparation(lambda call: asyncio.Event().wait())
     request = SchemasRequest("POST", ("subjects", "a", "versions"), {}, b'{"schema": "int"}')
     answer = json.loads((await asyncio.wait_for(busy._decided(None, request), 10)).body)
@@ -49,6 +49,8 @@ async def test_status_503_has_an_error_code(monkeypatch: pytest.MonkeyPatch) -> 
 
     monkeypatch.setattr(http, "read_body", read_body)
     monkeypatch.setattr(http, "current_caller", lambda: SimpleNamespace(mode="on"))
-    response = await http.SchemasDoor(client, "", lambda request: None).answer(make_mocked_request("GET", "/subjects"))
+    response = await http.SchemaHandlers(client, "", lambda request: None).answer(
+        make_mocked_request("GET", "/subjects")
+    )
     message = "the registry did not answer within 10 seconds: timed out"
     assert (response.status, json.loads(response.body)) == (503, {"error_code": 50002, "message": message})

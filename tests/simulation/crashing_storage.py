@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ottla.log.environment.chance import Chance
+from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.storage import Buffer, DirectoryLocked
 
 SECTOR = 512
@@ -78,7 +78,7 @@ class _FileNode:
         self.durable = bytes(self.current)
         self.pending.clear()
 
-    def crash(self, chance: Chance, holes: bool) -> None:
+    def crash(self, chance: RandomSource, holes: bool) -> None:
         """Keep the durable bytes and a prefix of the unsynced changes, the last of them torn."""
         content = bytearray(self.durable)
         kept = chance.randbelow(len(self.pending) + 1)
@@ -100,7 +100,7 @@ def _apply(content: bytearray, change: _Write | _Cut) -> None:
         content[change.position : change.position + len(change.data)] = change.data
 
 
-def _with_hole(change: _Write | _Cut, chance: Chance) -> _Write | _Cut:
+def _with_hole(change: _Write | _Cut, chance: RandomSource) -> _Write | _Cut:
     """Return the change with a sector of zeros: the disk has the file's new length, but not this part of its data."""
     if isinstance(change, _Cut) or not change.data or chance.random() < 0.7:
         return change
@@ -125,7 +125,7 @@ class _DirectoryNode:
         self.durable = dict(self.current)
         self.pending.clear()
 
-    def crash(self, chance: Chance, holes: bool) -> None:
+    def crash(self, chance: RandomSource, holes: bool) -> None:
         """Keep a prefix of the unsynced changes, since metadata journals are ordered. Then crash the nodes below."""
         kept = chance.randbelow(len(self.pending) + 1)
         for change in self.pending[:kept]:
@@ -246,7 +246,7 @@ class CrashingStorage:
 
     # The test's side
 
-    def crash(self, chance: Chance | int | None = None) -> "CrashingStorage":
+    def crash(self, chance: RandomSource | int | None = None) -> "CrashingStorage":
         """Cut the power, and return the storage that the next boot finds.
 
         ``chance`` (or a seed) decides what survived.

@@ -6,15 +6,9 @@ import aiohttp
 
 from ottla.client.cluster.connection import Connection, ConnectionLost
 from ottla.client.group.assignors import ASSIGNORS
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    CommitPartition,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    FindCoordinatorRequest,
-    GroupRequest,
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     JoinGroupRequest,
     JoinGroupResponse,
@@ -22,11 +16,17 @@ from ottla.protocol.groups import (
     LeaveGroupRequest,
     LeavingMember,
     MemberAssignment,
-    OffsetCommitRequest,
-    OffsetFetchRequest,
     SyncGroupRequest,
+)
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetFetchRequest
+from ottla.protocol.consumer_groups import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import FindCoordinatorRequest
+from ottla.protocol.groups import GroupRequest
 from ottla.protocol.subscriptions import (
     MemberSubscription,
     decode_assignment,
@@ -95,7 +95,7 @@ class GroupClient:
         if connection is None or not connection.usable:
             host, _, port = address.rpartition(":")
             connection = self._connections[address] = await Connection.open(
-                self._session, host, int(port), SystemChance()
+                self._session, host, int(port), SystemRandomSource()
             )
         return connection
 

@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ottla.broker.lifecycle.assembly import Parts
+from ottla.broker.lifecycle.assembly import Components
 from ottla.broker.replication.partition_leader import PartitionLeader
 from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_session import ReplicaSession
-from ottla.broker.txn.records import State
+from ottla.broker.txn.records import TransactionState
 from ottla.log.batch.records import batches_in
 from ottla.log.directory.manager import STRAY_SUFFIX
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
@@ -48,12 +48,12 @@ class Invariants:
             self._check_unfenced(newest, by_id)
             self._check_results(newest)
 
-    def _nodes(self) -> Iterator[tuple[str, Parts]]:
+    def _nodes(self) -> Iterator[tuple[str, Components]]:
         for member in self._cluster.running():
             if member.process is not None and member.node is not None and member.node.parts is not None:
                 yield member.process, member.node.parts
 
-    def _check_raft(self, process: str, parts: Parts) -> None:
+    def _check_raft(self, process: str, parts: Components) -> None:
         if parts.quorum.is_leader:
             known = self._raft_leaders.setdefault(parts.quorum.term, process)
             self._hold(known == process, f"Raft term {parts.quorum.term} is led by {known} and by {process}")
@@ -82,7 +82,7 @@ class Invariants:
                 enough = len(state.isr) >= image.min_insync(topic, state)
                 self._hold(not (enough and state.elr), f"an ELR beside an ISR that is large enough: {where}")
 
-    def _check_in_sync(self, image: MetadataImage, nodes: Mapping[BrokerId, Parts]) -> None:
+    def _check_in_sync(self, image: MetadataImage, nodes: Mapping[BrokerId, Components]) -> None:
         """Check that every replica in the ISR or the ELR (KIP-966), which may be elected, has all committed records."""
         for topic in image.topics.values():
             for number, state in enumerate(topic.partitions):
@@ -98,7 +98,7 @@ class Invariants:
                         f"{topic.name}-{number}: b{member} may lead and lacks what is committed: {state}",
                     )
 
-    def _check_unfenced(self, image: MetadataImage, nodes: Mapping[BrokerId, Parts]) -> None:
+    def _check_unfenced(self, image: MetadataImage, nodes: Mapping[BrokerId, Components]) -> None:
         """Check that an unfenced broker has applied its fencing, and so has dropped the leaderships that it lost."""
         for broker in image.brokers.values():
             parts = nodes.get(broker.broker_id)
@@ -120,7 +120,7 @@ class Invariants:
                 again = window.results.get(sequence, result)
                 self._hold(again == result, f"b{broker_id}'s request {sequence} has two results: {result}, {again}")
 
-    def _check_replicas(self, process: str, parts: Parts) -> None:
+    def _check_replicas(self, process: str, parts: Components) -> None:
         for replica in parts.manager.replicas.values():
             leader = replica.leader
             partition = (replica.topic_id, replica.partition)
@@ -175,7 +175,7 @@ class Invariants:
 
 
 def _replica_of(
-    image: MetadataImage, nodes: Mapping[BrokerId, Parts], broker: BrokerId, key: TopicIdPartition
+    image: MetadataImage, nodes: Mapping[BrokerId, Components], broker: BrokerId, key: TopicIdPartition
 ) -> Replica | None:
     """Return the replica of the incarnation that the image knows, or None if it does not run or has not opened it."""
     parts = nodes.get(broker)
@@ -231,7 +231,7 @@ def transactions_ended(cluster: SimulatedCluster) -> bool:
         parts = member.node.parts
         for shard in parts.transactions.coordinator.shards():
             states = {transaction.state for transaction in shard.state.transactions.values()}
-            if not shard.loaded or shard.state.decided or State.ONGOING in states:
+            if not shard.loaded or shard.state.decided or TransactionState.ONGOING in states:
                 return False
         for replica in parts.manager.replicas.values():
             if replica.log.last_stable_offset(replica.high_watermark) != replica.high_watermark:

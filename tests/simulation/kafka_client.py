@@ -6,7 +6,8 @@ from datetime import timedelta
 from typing import Any
 
 from ottla.broker.kafka.versions import ApiKey
-from ottla.log.batch.records import BatchBuilder, batches_in
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.records import batches_in
 from tests.broker.kafka.kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
 
 from .network import Address

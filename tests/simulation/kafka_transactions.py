@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any
 
 from ottla.broker.kafka.versions import ApiKey
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from tests.broker.kafka.kio_bytes import inner, request_class

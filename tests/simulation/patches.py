@@ -23,7 +23,7 @@ from aiohttp._websocket.writer import WebSocketWriter
 
 from ottla.broker.kafka.codec import entities
 from ottla.client.cluster import connection
-from ottla.client.queue.watchdog import Watchdog
+from ottla.client.queue.watchdog import LockRenewalThread
 from ottla.streams import heartbeats
 from ottla.wire.port import Port
 
@@ -59,7 +59,9 @@ def simulated_world(loop: SimulatedLoop, seed: int, skew_s: Callable[[str], floa
         stack.enter_context(mock.patch.object(connection, "PROGRAM", "simulated"))  # otherwise its name is in the trace
         # This thread of a streams worker would read the virtual clock at real times, and connect from outside the loop.
         stack.enter_context(mock.patch.object(heartbeats._Pulse, "start", return_value=None))
-        stack.enter_context(mock.patch.object(Watchdog, "start", return_value=None))  # so would that of a queue
+        stack.enter_context(
+            mock.patch.object(LockRenewalThread, "start", return_value=None)
+        )  # so would that of a queue
         stack.enter_context(_logs_into(loop))
         random.seed(seed)
         try:

@@ -19,13 +19,13 @@ from typing import Any, TypeVar
 
 import aiohttp
 
-from ottla.broker.lifecycle.assembly import Parts
+from ottla.broker.lifecycle.assembly import Components
 from ottla.broker.replication.replica import Replica
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from ottla.raft.controller.log_elections import WAIT_S
 from ottla.raft.membership.rescue import INDEX_LEAP
-from ottla.raft.membership.survey import Begin, NoAnswer, RecoveryRefused, ask_survivor
+from ottla.raft.membership.survey import BeginRecovery, RecoveryRefused, SurvivorUnreachable, ask_survivor
 from tests.processes.load import Load, check_stored, read_stored
 
 from .crashing_storage import SeededChance
@@ -63,7 +63,7 @@ class OneGeneration(Invariants):
         super().__init__(cluster)
         self._number = number
 
-    def _nodes(self) -> Iterator[tuple[str, Parts]]:
+    def _nodes(self) -> Iterator[tuple[str, Components]]:
         return (each for each in super()._nodes() if each[1].generation.number == self._number)
 
 
@@ -90,7 +90,7 @@ class AllGenerations:
         for invariants in self._each.values():
             invariants.check()
 
-    def _once(self, number: tuple[object, ...], parts: Parts) -> None:
+    def _once(self, number: tuple[object, ...], parts: Components) -> None:
         if not number or number[-1] is None:
             return
         owner = self._owners.setdefault(number, parts)
@@ -121,7 +121,7 @@ class Operator:
                 await asyncio.sleep(self._chance.uniform(0.05, 0.5))
                 if self._cluster.members[self._host].process is None:
                     self._cluster.start(self._host)
-                with contextlib.suppress(NoAnswer, RecoveryRefused, TimeoutError):
+                with contextlib.suppress(SurvivorUnreachable, RecoveryRefused, TimeoutError):
                     found = await ask_survivor(session, url, None, CHANCE)
                     if found.leader_id is not None:
                         led_since_s = led_since_s or self._cluster.loop.now
@@ -133,7 +133,7 @@ class Operator:
                     if self._interruption:
                         self._interrupt()
                     async with asyncio.timeout(PATIENCE_S):
-                        await ask_survivor(session, url, None, CHANCE, Begin(found.challenge, found.cluster_id))
+                        await ask_survivor(session, url, None, CHANCE, BeginRecovery(found.challenge, found.cluster_id))
                 self._cluster.members[self._host].storage.capacity = None
 
     def _interrupt(self) -> None:
@@ -215,7 +215,7 @@ class Recovery:
             await asyncio.sleep(chance.uniform(3, 20))
             cluster.loop.network.heal()
 
-    def _parts(self) -> list[Parts]:
+    def _parts(self) -> list[Components]:
         nodes = [member.node for member in self.cluster.running() if member.node is not None]
         return [node.parts for node in nodes if node.parts is not None]
 

@@ -11,9 +11,9 @@ from ottla.broker.coordinator.placement import partition_of
 from ottla.broker.group.internal_topic import INTERNAL_TOPIC
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import OffsetFetchRequest
 
 from .group_client import ClassicMember, GroupClient, Member
 from .world import CLIENT, SimulatedCluster, simulate
@@ -189,7 +189,7 @@ def test_a_coordinator_that_does_not_know_it_was_deposed_tells_nothing_old() -> 
                 host = coordinator_of(cluster, "billing")
                 assert host is not None
                 address, _, port = cluster.members[host].address.partition(":")
-                old = await Connection.open(session, address, int(port), SystemChance())
+                old = await Connection.open(session, address, int(port), SystemRandomSource())
                 cluster.isolate(host)
                 others = [m.address for m in cluster.members.values() if m.host != host]
                 while coordinator_of(cluster, "billing", without=host) in (None, host):

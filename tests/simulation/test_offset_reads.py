@@ -8,9 +8,9 @@ import aiohttp
 import pytest
 
 from ottla.client.cluster.connection import Connection
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import OffsetFetchRequest
 from ottla.raft.consensus.engine import SafeSyncObj
 
 from .group_client import GroupClient
@@ -71,7 +71,7 @@ def read_at_a_deposed_leader(seed: int, fault: str) -> Any:
                 client = GroupClient(session, cluster.servers, group)
                 await commit_surely(client, 1)
                 address, _, port = cluster.members[host].address.partition(":")
-                old = await Connection.open(session, address, int(port), SystemChance())
+                old = await Connection.open(session, address, int(port), SystemRandomSource())
                 (cluster.pause if fault == "pause" else cluster.isolate)(host)
                 await cluster.until(lambda: coordinator_of(cluster, group, host) not in (None, host), "a successor")
                 rest = GroupClient(session, [m.address for m in cluster.members.values() if m.host != host], group)

@@ -9,7 +9,7 @@ import pytest
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.protocol.group_fields import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest
 
@@ -54,7 +54,7 @@ async def ask_a_deposed_leader(cluster: SimulatedCluster):
         host = leader_as_seen_by(cluster, "b1")
         async with aiohttp.ClientSession() as session:
             address, _, port = cluster.members[host].address.partition(":")
-            old = await Connection.open(session, address, int(port), SystemChance())
+            old = await Connection.open(session, address, int(port), SystemRandomSource())
             cluster.isolate(host)
             others = [member for member in cluster.members.values() if member.host != host]
             while leader_as_seen_by(cluster, others[0].host) in (None, host):

@@ -7,8 +7,8 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.chance import SystemChance
-from ottla.protocol.records import FetchPartition, FetchRequest
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.fetch import FetchPartition, FetchRequest
 
 from .world import CLIENT, SimulatedCluster, simulate
 
@@ -25,7 +25,7 @@ def test_a_long_poll_at_a_host_without_power_ends(back_at_once: bool) -> None:
         async def wait_at(host: str, partition: FetchPartition) -> float:
             address, _, port = cluster.members[host].address.partition(":")
             async with aiohttp.ClientSession() as session:
-                connection = await Connection.open(session, address, int(port), SystemChance())
+                connection = await Connection.open(session, address, int(port), SystemRandomSource())
                 request = FetchRequest(LONG_POLL_MS, 1, 1 << 20, (partition,))
                 waiting = asyncio.create_task(connection.request(request, timeout_s=LONG_POLL_MS / 1000))
                 await asyncio.sleep(2 * NOTICED_S)

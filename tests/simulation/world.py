@@ -27,9 +27,9 @@ from typing import Any
 
 import structlog
 
-from ottla.broker.config import Settings
-from ottla.broker.lifecycle.startup import StartAgain
+from ottla.broker.lifecycle.startup import RestartRequired
 from ottla.broker.node import Node
+from ottla.broker.settings import Settings
 from ottla.client.errors import OttlaError
 from ottla.client.testing import _forget_handlers
 
@@ -201,7 +201,7 @@ class SimulatedCluster:
             reason = await node.failed
         starting.cancel()
         await asyncio.gather(starting, return_exceptions=True)
-        again = isinstance(reason, StartAgain)
+        again = isinstance(reason, RestartRequired)
         if again:
             self.loop.trace.note(process, f"{process} starts again: {reason}")
         else:

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.log.model import TopicPartition
 from ottla.protocol.subscriptions import MemberSubscription
-from ottla.streams.assignor import TaskAssignor, Told
+from ottla.streams.assignor import TaskAssignor, WorkerSubscription
 from ottla.streams.roster.entries import UnitProgram
 
 PROGRAM = (UnitProgram(("a", "b")), UnitProgram(("c",)))
@@ -26,7 +26,7 @@ def tasks_of(places: frozenset[TopicPartition]) -> set[tuple[str, int]]:
 def assignor_of(
     program: tuple[UnitProgram, ...], files: Mapping[tuple[str, int], float] = MappingProxyType({})
 ) -> TaskAssignor:
-    return TaskAssignor(lambda: Told(program, tuple((*task, time_s) for task, time_s in files.items())))
+    return TaskAssignor(lambda: WorkerSubscription(program, tuple((*task, time_s) for task, time_s in files.items())))
 
 
 def new_worker(files: Mapping[tuple[str, int], float] = MappingProxyType({})) -> MemberSubscription:

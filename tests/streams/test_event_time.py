@@ -9,11 +9,11 @@ import pytest
 
 from ottla.client import ConfigError, TransactionAborted
 from ottla.streams import App, Collect, Last, Record, StepFailed, Store, tumbling
-from ottla.streams.event_time import NEVER, IdlePolicy, InputProgress, PartitionTime, TimeContext
-from ottla.streams.figures import Figures
+from ottla.streams.event_time import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
+from ottla.streams.figures import StreamsMetrics
 from ottla.streams.repartition import IDLE, MARK, ORDER, ORDER_TIMES
-from ottla.streams.rows import Batch
-from ottla.streams.simulation.memory import MemoryLedger
+from ottla.streams.rows import InputBatch
+from ottla.streams.simulation.memory import MemoryTransactionalIO
 from ottla.streams.state import channels
 from ottla.streams.state.store import StoreSpec
 from ottla.streams.testing import BEGAN_MS, World
@@ -114,11 +114,11 @@ def test_without_the_wall_clock_only_records_move_event_time() -> None:
         App("wrong", wall_clock="no")
 
 
-def watched(now_ms: int) -> PartitionTime:
-    return PartitionTime("s", "in", 0, TimeContext(IdlePolicy(), InputProgress(), {}, (), True), {}, now_ms)
+def watched(now_ms: int) -> PartitionWatermark:
+    return PartitionWatermark("s", "in", 0, TimeContext(IdlePolicy(), InputProgress(), {}, (), True), {}, now_ms)
 
 
-def look(time: PartitionTime, begin_ms: int, end_ms: int) -> None:
+def look(time: PartitionWatermark, begin_ms: int, end_ms: int) -> None:
     for now_ms in range(begin_ms, end_ms + 1, 1000):
         time.seen_at_end(now_ms)
 
@@ -214,7 +214,7 @@ def test_a_chunk_that_is_partly_handled_goes_on_at_its_next_record() -> None:
     waiting, channel = opened()
     for begin in (0, 3):
         offsets, header = range(begin, begin + 3), ((ORDER, ORDER_TIMES.pack(0, 0, 0) + b"in 0"),)
-        waiting.add(Batch("keys", 0, offsets, offsets, [b"k"] * 3, [b"v"] * 3, [header] * 3), BEGAN_MS)
+        waiting.add(InputBatch("keys", 0, offsets, offsets, [b"k"] * 3, [b"v"] * 3, [header] * 3), BEGAN_MS)
     for offset in range(6):
         waiting.save()
         waiting, channel = opened()
@@ -335,7 +335,7 @@ def test_a_stream_may_join_a_table_that_is_made_of_itself_under_other_keys() -> 
 def test_a_slow_call_is_made_once_outside_of_a_transaction_and_named(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    calls, begin, finish, began_s = [], MemoryLedger.begin, MemoryLedger.consumed_up_to, [0.0]
+    calls, begin, finish, began_s = [], MemoryTransactionalIO.begin, MemoryTransactionalIO.consumed_up_to, [0.0]
 
     def timed(self):
         began_s[0] = asyncio.get_running_loop().time()
@@ -352,8 +352,8 @@ def test_a_slow_call_is_made_once_outside_of_a_transaction_and_named(
         await asyncio.sleep(seconds)
         return seconds
 
-    monkeypatch.setattr(MemoryLedger, "begin", timed)
-    monkeypatch.setattr(MemoryLedger, "consumed_up_to", limited)
+    monkeypatch.setattr(MemoryTransactionalIO, "begin", timed)
+    monkeypatch.setattr(MemoryTransactionalIO, "consumed_up_to", limited)
     app = App("labels")
     app.stream("in", key=str, value=int).map(classify).count("counts").to("out")
     with app.test() as world:
@@ -406,7 +406,7 @@ def test_dropped_records_are_counted_by_step_and_reason_and_logged_once(caplog: 
             world.send("in", 1)
             world.send("in", 1, key="a", timestamp_ms=YESTERDAY)
         assert world.dropped == {("invert", "skipped"): 3, ("counts", "no_key"): 3, ("counts", "late"): 3}
-        page = Figures("drops", world._engine, lambda: 0).page().decode()
+        page = StreamsMetrics("drops", world._engine, lambda: 0).page().decode()
     assert 'ottla_streams_dropped_total{app="drops",reason="late",step="counts"} 3.0' in page
     assert sorted(message.partition(":")[0] for message in caplog.messages if "dropped" in message) == [
         "counts dropped the record in-0 at offset 2",

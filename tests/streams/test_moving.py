@@ -17,24 +17,24 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.subscriptions import MemberSubscription
 from ottla.streams import App
-from ottla.streams.assignor import TaskAssignor, Told
+from ottla.streams.assignor import TaskAssignor, WorkerSubscription
 from ottla.streams.http_port import http_port
 from ottla.streams.queries import answers as answers_module
-from ottla.streams.queries.answers import Answers
+from ottla.streams.queries.answers import QueryService
 from ottla.streams.queries.events import Events
 from ottla.streams.queries.others import OtherWorkers
-from ottla.streams.queries.questions import Entry
+from ottla.streams.queries.questions import StoreEntry
 from ottla.streams.queries.routes import store_routes
 from ottla.streams.roster.entries import RUNNING, TaskEntry, WorkerEntry, this_network
-from ottla.streams.roster.reading import Roster
+from ottla.streams.roster.reading import WorkerRegistry
 from ottla.streams.state import standbys, task, task_copy
 from ottla.streams.state.changelog import ClusterChangelogs
-from ottla.streams.state.committed import Change
+from ottla.streams.state.committed import EntryChange
 from ottla.streams.state.directory import copies
-from ottla.streams.state.on_disk import Memory
-from ottla.streams.state.storage import Bounds
+from ottla.streams.state.on_disk import StoreCache
+from ottla.streams.state.storage import ChangelogBounds
 from ottla.streams.state.task_file import TaskFile
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 from .test_assignor import PARTITIONS, PROGRAM, tasks_of
@@ -47,7 +47,7 @@ COUNT = 500
 
 def test_a_file_is_copied_while_its_worker_writes(tmp_path: Path) -> None:
     spec = spec_of(int)
-    file = TaskFile(tmp_path / "s.sqlite", Memory(1 << 30), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(1 << 30), lambda: 0)
     store = open_store(file, spec)
 
     def change(value: int) -> None:
@@ -59,7 +59,7 @@ def test_a_file_is_copied_while_its_worker_writes(tmp_path: Path) -> None:
 
     def copied() -> tuple[set[int], int]:
         shutil.copy(file.path, tmp_path / "copy.sqlite")
-        copy = TaskFile(tmp_path / "copy.sqlite", Memory(1 << 30), lambda: 0)
+        copy = TaskFile(tmp_path / "copy.sqlite", StoreCache(1 << 30), lambda: 0)
         store = open_store(copy, spec, 5)
         [[position]] = copy.run("SELECT position FROM changelogs")
         found = set(dict(store.items()).values())
@@ -82,7 +82,7 @@ def test_a_file_is_copied_while_its_worker_writes(tmp_path: Path) -> None:
 
 async def test_a_file_catches_up_while_its_task_works(tmp_path: Path) -> None:
     spec = spec_of(int)
-    file = TaskFile(tmp_path / "s.sqlite", Memory(1 << 30), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(1 << 30), lambda: 0)
     store, expected = open_store(file, spec), {f"k{key}": 1 for key in range(1_000)}
     for key in expected:
         store[key] = 1
@@ -104,7 +104,7 @@ def test_a_copy_goes_on_behind_what_the_file_has(tmp_path: Path, monkeypatch: py
     """The owner continues while its file is copied, so the file is newer than the known position."""
     monkeypatch.setattr(task_copy, "FEW_RECORDS", 5)
     spec, begins, now = spec_of(int), list[int](), 100
-    owner = TaskFile(tmp_path / "owner.sqlite", Memory(1 << 30), lambda: 0)
+    owner = TaskFile(tmp_path / "owner.sqlite", StoreCache(1 << 30), lambda: 0)
     store = open_store(owner, spec, now)
 
     class Changes:
@@ -121,9 +121,9 @@ def test_a_copy_goes_on_behind_what_the_file_has(tmp_path: Path, monkeypatch: py
         return True
 
     async def follow() -> None:
-        copy = task_copy.TaskCopy([spec], 0, TaskFile(tmp_path / "copy.sqlite", Memory(1 << 30), lambda: 0))
+        copy = task_copy.StandbyTask([spec], 0, TaskFile(tmp_path / "copy.sqlite", StoreCache(1 << 30), lambda: 0))
         for end in (now, now + 50):
-            await copy.go_on(Changes(), {spec.changelog: {0: Bounds("id", 0, end)}}, end, fetch)  # type: ignore[arg-type]
+            await copy.go_on(Changes(), {spec.changelog: {0: ChangelogBounds("id", 0, end)}}, end, fetch)  # type: ignore[arg-type]
         assert copy.complete_ms == now + 50
         assert [key for key, _ in copy.read("s", [(b"", None)], 9)] == [b"a", b"tail"]
         copy.stop()
@@ -136,8 +136,10 @@ def test_a_large_task_stays_until_another_worker_has_copied_it() -> None:
     """The copy also decides if the task's worker dies meanwhile."""
     copied: set[tuple[str, int]] = set()
     members: dict[str, MemberSubscription] = {}
-    old = TaskAssignor(lambda: Told(PROGRAM, heavy=tuple(tasks_of(members["old"].owned) if "old" in members else ())))
-    new = TaskAssignor(lambda: Told(PROGRAM, ready=tuple(copied)))
+    old = TaskAssignor(
+        lambda: WorkerSubscription(PROGRAM, heavy=tuple(tasks_of(members["old"].owned) if "old" in members else ()))
+    )
+    new = TaskAssignor(lambda: WorkerSubscription(PROGRAM, ready=tuple(copied)))
     topics = tuple(PARTITIONS)
     members["old"] = MemberSubscription(topics)
 
@@ -167,17 +169,17 @@ def test_a_large_task_stays_until_another_worker_has_copied_it() -> None:
 class Moving:
     """A worker without tasks. It has a copy of a store after a number of questions."""
 
-    def __init__(self, roster: Roster, session: aiohttp.ClientSession, ready_after: int) -> None:
+    def __init__(self, roster: WorkerRegistry, session: aiohttp.ClientSession, ready_after: int) -> None:
         self._asked = 0
         self._ready_after = ready_after
         app = App("moving")
         app.stream("in", key=str, value=int).count("counts")
         others = OtherWorkers(roster, session)
         engine: Any = SimpleNamespace(tasks={})
-        self.answers = Answers(app.graph, engine, {"in": 1}, others, lambda: 0, self._read)
+        self.answers = QueryService(app.graph, engine, {"in": 1}, others, lambda: 0, self._read)
         self.routes = store_routes(self.answers, Events(None))  # type: ignore[arg-type]
 
-    def _read(self, unit: str, number: int, store: str, spans: Any, limit: int) -> tuple[list[Entry], int] | None:
+    def _read(self, unit: str, number: int, store: str, spans: Any, limit: int) -> tuple[list[StoreEntry], int] | None:
         self._asked += 1
         return ([(b"a", (7).to_bytes(8, "big"))], 1_500) if self._asked > self._ready_after else None
 
@@ -186,7 +188,7 @@ class Moving:
 async def test_a_query_during_a_move_gets_an_answer_or_a_copys_with_its_age(monkeypatch: pytest.MonkeyPatch) -> None:
     async with aiohttp.ClientSession() as session:
         for ready_after in (0, 3):
-            moving = Moving(Roster(), session, ready_after)
+            moving = Moving(WorkerRegistry(), session, ready_after)
             async with http_port("127.0.0.1:0", None, moving.routes) as address:  # type: ignore[arg-type]
                 for path in ("counts/a", "counts"):
                     async with session.get(f"http://{address}/v1/stores/{path}") as response:
@@ -195,7 +197,7 @@ async def test_a_query_during_a_move_gets_an_answer_or_a_copys_with_its_age(monk
                         assert b'"value":7' in await response.read()
         monkeypatch.setattr(answers_module, "PATIENCE_S", 0.0)
         async with http_port("127.0.0.1:0", None) as address:  # type: ignore[arg-type]
-            roster = Roster()
+            roster = WorkerRegistry()
             tasks = (TaskEntry("in", 0, RUNNING, 0),)
             roster.entries[b"w"] = WorkerEntry("moving", "w", "m", "host-7", this_network(), address, tasks)
             moving = Moving(roster, session, 1_000)
@@ -225,7 +227,7 @@ async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
 
     def noted(
         self: ClusterChangelogs, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         reads.append(end - begin)
         return read(self, topic, partition, begin, end)
 
@@ -245,7 +247,7 @@ async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
                     if found.total() == COUNT:
                         return
 
-        first, second = (Worker(app, ",".join(servers), "127.0.0.1:0", str(tmp_path)) for _ in range(2))
+        first, second = (ApplicationWorker(app, ",".join(servers), "127.0.0.1:0", str(tmp_path)) for _ in range(2))
         running = [asyncio.create_task(first.run())]
         await count(1)
         reads.clear()
@@ -276,7 +278,7 @@ async def test_a_worker_that_starts_again_gets_its_large_tasks_back(
     async with ottla.connect(servers) as client, client.producer(key=int, value=int) as producer:
         for topic in ("back-in", "back-out"):
             await client.admin.create_topic(topic)
-        workers = [Worker(app, ",".join(servers), None, str(tmp_path)) for _ in range(3)]
+        workers = [ApplicationWorker(app, ",".join(servers), None, str(tmp_path)) for _ in range(3)]
         running = [asyncio.create_task(worker.run()) for worker in workers[:2]]
         before = await until_roster(client, app, 2, 2)
         async with client.consumer("back-out") as consumer:

@@ -17,7 +17,7 @@ from ottla.streams.state import internal_topics
 from ottla.streams.steps.topic_limits import TIMESTAMP
 from ottla.streams.upkeep.dead_letters import retry, waiting_letters
 from ottla.streams.upkeep.plan import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 from .test_workers import stopped
@@ -48,9 +48,9 @@ class Operator:
             return sorted([record.value async for record in consumer.read_to_end()])
 
     @asynccontextmanager
-    async def running(self, app: App) -> AsyncIterator[Worker]:
+    async def running(self, app: App) -> AsyncIterator[ApplicationWorker]:
         assert not [change for change in await plan(self.client, app) if change.change in REFUSALS]
-        worker = Worker(app, self._servers, None, self._data)
+        worker = ApplicationWorker(app, self._servers, None, self._data)
         self.task = asyncio.create_task(worker.run())
         try:
             yield worker
@@ -71,7 +71,7 @@ class Operator:
         first = (await plan(self.client, app))[0]
         assert first[:3] == (what, name, change)
         with pytest.raises(ottla.OttlaError) as refusal:
-            await Worker(app, self._servers, None, self._data).run()
+            await ApplicationWorker(app, self._servers, None, self._data).run()
         assert first.advice == str(refusal.value)
         return first.advice
 
@@ -291,7 +291,7 @@ async def test_missing_permissions_are_foreseen(tmp_path: Path, monkeypatch: pyt
                 for operation, resource, subject in needs:
                     assert (await plan(op.client, app))[0][:3] == (*subject, REFUSED)
                     with pytest.raises(ottla.NotAuthorized, match=f"may not {operation}"):
-                        await Worker(app, ",".join(servers), None, str(tmp_path)).run()
+                        await ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run()
                     await client.admin.grant("worker", operation, resource)
                 await admin.send("may-in", "a")
                 async with op.running(app):
@@ -323,7 +323,7 @@ async def test_another_format_is_refused_although_it_decodes(servers: LocalClust
         assert {"sums", "visits", "seen", "seen-timers", "pairs-left"} < changed
         assert any(name.endswith("-repartition") for name in changed)
         with pytest.raises(ottla.ConfigError, match="of type int, but this release needs float"):
-            await Worker(release(float), ",".join(servers), None, str(tmp_path)).run()
+            await ApplicationWorker(release(float), ",".join(servers), None, str(tmp_path)).run()
 
 
 @limited

@@ -14,13 +14,13 @@ import pytest
 from ottla.client import ConfigError, partition_for_key
 from ottla.streams import App, Record, Store, session, tumbling
 from ottla.streams.roster.programs import program_of
-from ottla.streams.simulation.memory import MemoryChangelogs, MemoryLedger
+from ottla.streams.simulation.memory import MemoryChangelogs, MemoryTransactionalIO
 from ottla.streams.state import internal_topics
-from ottla.streams.state.committed import Change
+from ottla.streams.state.committed import EntryChange
 from ottla.streams.state.identity import worker_identity
 from ottla.streams.state.internal_topics import create_internal_topics, trim_forever
-from ottla.streams.state.on_disk import Memory
-from ottla.streams.state.storage import Bounds
+from ottla.streams.state.on_disk import StoreCache
+from ottla.streams.state.storage import ChangelogBounds
 from ottla.streams.state.task_file import TaskFile
 from ottla.streams.testing import BEGAN_MS, World
 
@@ -51,7 +51,7 @@ def test_a_worker_that_joins_while_another_restores_neither_restarts_that_nor_lo
 
     async def slow(
         self: MemoryChangelogs, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         reads[partition] += 1
         if partition == 0:
             await gate.wait()
@@ -103,7 +103,7 @@ def test_two_workers_never_share_a_folder(tmp_path: Path) -> None:
 
 def test_giving_up_many_tasks_writes_only_what_their_files_lack(tmp_path: Path) -> None:
     """So the time does not depend on the size of the stores."""
-    spec, memory, written = spec_of(int), Memory(1 << 30), list[int]()
+    spec, memory, written = spec_of(int), StoreCache(1 << 30), list[int]()
 
     class Noted(TaskFile):
         def run_for_all(self, statement: str, rows: Any) -> None:
@@ -130,7 +130,7 @@ def test_giving_up_many_tasks_writes_only_what_their_files_lack(tmp_path: Path) 
 
 def test_kill_9_in_a_transaction_leaves_nothing_of_it_in_the_file_which_is_not_wiped(tmp_path: Path) -> None:
     spec = spec_of(int)
-    file = TaskFile(tmp_path / "s.sqlite", Memory(1 << 30), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(1 << 30), lambda: 0)
     store = open_store(file, spec)
     store["a"] = 1
     store.commit()
@@ -140,9 +140,9 @@ def test_kill_9_in_a_transaction_leaves_nothing_of_it_in_the_file_which_is_not_w
     file.write()  # as with little memory
     for path in tmp_path.glob("s.sqlite*"):
         shutil.copy(path, path.with_name(path.name.replace("s.", "killed.", 1)))
-    left = TaskFile(tmp_path / "killed.sqlite", Memory(1 << 30), lambda: 0)
+    left = TaskFile(tmp_path / "killed.sqlite", StoreCache(1 << 30), lambda: 0)
     left.open()
-    assert left.begin(spec.changelog, Bounds("id", 0, 9)) == 3
+    assert left.begin(spec.changelog, ChangelogBounds("id", 0, 9)) == 3
     assert dict(Store(spec, left.layer(spec)).items()) == {"a": 1}
 
 
@@ -326,7 +326,7 @@ def test_records_without_a_result_move_the_commit_on_and_a_crash_in_a_handler_do
 
 def test_a_slow_output_stops_reading_but_no_restoring(monkeypatch: pytest.MonkeyPatch) -> None:
     room = asyncio.Event()
-    monkeypatch.setattr(MemoryLedger, "room", lambda self: room.wait())
+    monkeypatch.setattr(MemoryTransactionalIO, "room", lambda self: room.wait())
     with counting().test(partitions=2) as world:
         place = "in", partition_for_key(b"a", 2)
         for _ in range(COUNT):

@@ -17,12 +17,12 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Count, Max
 from ottla.streams.queries.others import OtherWorkers
-from ottla.streams.queries.questions import Question
+from ottla.streams.queries.questions import StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
 from ottla.streams.roster.entries import RUNNING, TaskEntry, WorkerEntry, this_network
-from ottla.streams.roster.reading import Roster, read_roster
+from ottla.streams.roster.reading import WorkerRegistry, read_roster
 from ottla.streams.state.store import Store, StoreSpec
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 
@@ -86,7 +86,7 @@ def words() -> App:
 @contextlib.asynccontextmanager
 async def working(app: App, servers: LocalCluster, data: Path) -> AsyncIterator[str]:
     """Run a worker, and return the address of its port."""
-    worker = Worker(app, ",".join(servers), "127.0.0.1:0", str(data))
+    worker = ApplicationWorker(app, ",".join(servers), "127.0.0.1:0", str(data))
     running = asyncio.create_task(worker.run())
     while worker.address is None:
         await asyncio.sleep(0.01)
@@ -220,7 +220,7 @@ async def test_any_worker_answers_for_all(servers: LocalCluster, tmp_path: Path)
 
 def test_the_newest_entry_of_a_task_counts() -> None:
     """A worker that was killed leaves its entry behind."""
-    roster = Roster()
+    roster = WorkerRegistry()
 
     def tell(worker: str, *partitions: int) -> None:
         tasks = tuple(TaskEntry("in", number, RUNNING, 0) for number in partitions)
@@ -242,12 +242,12 @@ def test_the_newest_entry_of_a_task_counts() -> None:
 
 
 def test_a_worker_without_a_port_for_other_machines_is_named() -> None:
-    roster = Roster()
+    roster = WorkerRegistry()
     tasks = (TaskEntry("in", 0, RUNNING, 0),)
     for address, network in (("127.0.0.1:8088", "another"), (None, this_network())):
         entry = WorkerEntry("app", "w", "m", "host-7", network, address, tasks)
         roster.entries[b"w"] = entry
         others = OtherWorkers(roster, None)  # type: ignore[arg-type]
-        question = Question(frozenset({0}), ((b"", None),), 1)
+        question = StoreQuery(frozenset({0}), ((b"", None),), 1)
         with pytest.raises(ottla.OttlaError, match="belongs to a worker on host-7, which has no port for other"):
             asyncio.run(others.ask("counts", "in", question))

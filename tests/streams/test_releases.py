@@ -12,7 +12,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
 from ottla.streams.roster import describing, programs
 from ottla.streams.upkeep.plan import CHANGED, NEW, STAYS, UNUSED, plan
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 from .test_queries import until_roster
@@ -37,10 +37,10 @@ async def test_two_releases_share_the_work(
         await client.admin.create_topic("return-counts")
         for topic in ("orders", "returns"):
             await producer.send(topic, 1, key="a")
-        first = asyncio.create_task(Worker(old, ",".join(servers), None, str(tmp_path)).run())
+        first = asyncio.create_task(ApplicationWorker(old, ",".join(servers), None, str(tmp_path)).run())
         await until_roster(client, old, 1, 2)
         with caplog.at_level(logging.WARNING):
-            second = asyncio.create_task(Worker(new, ",".join(servers), None, str(tmp_path)).run())
+            second = asyncio.create_task(ApplicationWorker(new, ",".join(servers), None, str(tmp_path)).run())
             entries = await until_roster(client, old, 2, 4)
         for entry in entries:
             known = {unit.topics[0] for unit in entry.program}
@@ -88,10 +88,10 @@ async def test_a_worker_with_repartition_topics_waits_for_those_of_an_older_form
         with monkeypatch.context() as older:
             older.setattr(describing, "FORMAT", 2)
             older.setattr(programs, "FORMAT", 2)
-            first = asyncio.create_task(Worker(app, ",".join(servers), None, str(tmp_path)).run())
+            first = asyncio.create_task(ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run())
             await until_roster(client, app, 1, 4)
             older.setattr(programs, "FORMAT", 3)
-            second = asyncio.create_task(Worker(app, ",".join(servers), None, str(tmp_path)).run())
+            second = asyncio.create_task(ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run())
             while "this worker waits" not in caplog.text:
                 await asyncio.sleep(0.05)
             assert len((await client.admin.describe_group("mixed")).members) == 1

@@ -8,7 +8,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import cluster
 from ottla.streams import App
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 
@@ -54,7 +54,9 @@ async def test_on_a_cluster(tmp_path):
                 await producer.send("names", Order("Ann", 0), key="a")
                 for cents in (5, 7):
                     await producer.send("orders", Order("a", cents), key="a")
-            worker = asyncio.create_task(Worker(billing(False), ",".join(servers), None, str(tmp_path)).run())
+            worker = asyncio.create_task(
+                ApplicationWorker(billing(False), ",".join(servers), None, str(tmp_path)).run()
+            )
             async with client.consumer("bills", key=str, value=ottla.Json(Bill)) as consumer:
                 found = [(await anext(consumer)).value for _ in range(2)]
             async with client.consumer("totals", value=Order) as consumer:

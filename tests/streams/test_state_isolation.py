@@ -21,7 +21,7 @@ from ottla.streams import (
     sliding,
     tumbling,
 )
-from ottla.streams.state.on_disk import Memory
+from ottla.streams.state.on_disk import StoreCache
 from ottla.streams.state.task_file import TaskFile
 from ottla.streams.testing import BEGAN_MS, World
 
@@ -308,7 +308,7 @@ def test_collect_and_distinct_copy_no_state_for_a_value() -> None:
 @pytest.mark.parametrize("has_file", [False, True])
 def test_a_store_is_a_mapping_in_the_order_of_its_keys(tmp_path: Path, has_file: bool) -> None:
     chance, spec = random.Random(1), spec_of(int)
-    file = TaskFile(tmp_path / "s.sqlite", Memory(SMALL), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(SMALL), lambda: 0)
     store = open_store(file, spec) if has_file else Store[str, int](spec)
     model: dict[str, int] = {}
     for number in range(600):

@@ -12,7 +12,7 @@ import pytest
 
 from ottla.client import ConfigError, OttlaError
 from ottla.streams import App, Record, Retry, StepFailed
-from ottla.streams.pace import Pace
+from ottla.streams.pace import BatchSizer
 from ottla.streams.steps import plain
 
 
@@ -323,7 +323,7 @@ def test_a_branch_that_changes_what_cannot_be_copied_fails_the_test(guarantee: A
 def test_slow_functions_leave_turns_to_others() -> None:
     """A turn takes about 20 ms, however many records were read at once."""
     now_s = 0.0
-    pace = Pace(lambda: now_s)
+    pace = BatchSizer(lambda: now_s)
     for seconds, expected in ((0.0, 5_000), (0.001, 20), (0.1, 1), (0.00001, 2_000)):
         for _ in range(20):
             pace.begin()

@@ -13,10 +13,10 @@ from ottla.streams import App, Store
 from ottla.streams.app import MEMORY_BYTES_MIN
 from ottla.streams.simulation.memory import MemoryChangelogs
 from ottla.streams.state import directory, task_file
-from ottla.streams.state.committed import Change
+from ottla.streams.state.committed import EntryChange
 from ottla.streams.state.directory import store_files
-from ottla.streams.state.on_disk import Memory
-from ottla.streams.state.storage import Bounds, Storages
+from ottla.streams.state.on_disk import StoreCache
+from ottla.streams.state.storage import ChangelogBounds, Storages
 from ottla.streams.state.store import StoreSpec
 from ottla.streams.state.task_file import TaskFile
 from ottla.streams.testing import World
@@ -29,7 +29,7 @@ SMALL = 5_000
 
 @contextmanager
 def opened(path: Path) -> Iterator[Storages]:
-    with store_files(path, Memory(SMALL), lambda: 0) as storages:
+    with store_files(path, StoreCache(SMALL), lambda: 0) as storages:
         yield storages
 
 
@@ -60,7 +60,7 @@ def spec_of(value: Any) -> StoreSpec:
 def open_store(file: TaskFile, spec: StoreSpec, end: int = 0) -> Store[str, Any]:
     file.open()
     store: Store[str, Any] = Store(spec, file.layer(spec))
-    file.begin(spec.changelog, Bounds("id", 0, end))
+    file.begin(spec.changelog, ChangelogBounds("id", 0, end))
     return store
 
 
@@ -75,7 +75,7 @@ def shown(store: Store[str, Any], begin: str, end: str, limit: int) -> list[tupl
 def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: bool) -> None:
     """Random calls give the same results as a dictionary, also if memory is short and after the file was closed."""
     chance, spec = random.Random(seed), spec_of(list)
-    file = TaskFile(tmp_path / "s.sqlite", Memory(SMALL), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(SMALL), lambda: 0)
     store = Store[str, Any](spec) if is_in_memory else open_store(file, spec)
     present: dict[str, list[int]] = {}
     committed: dict[str, list[int]] = {}
@@ -129,7 +129,7 @@ def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: boo
 
 
 def test_memory_does_not_grow_with_the_store(tmp_path: Path) -> None:
-    file = TaskFile(tmp_path / "s.sqlite", Memory(100_000), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(100_000), lambda: 0)
     spec = spec_of(int)
     store = open_store(file, spec)
     layer = store._committed
@@ -149,7 +149,7 @@ def test_many_changes_are_committed_early(tmp_path: Path, monkeypatch: pytest.Mo
     app.stream("in", key=int, value=int).count("counts")
     changes, sizes = Store.changes, list[int]()
 
-    def noted(self: Store[Any, Any]) -> list[Change]:
+    def noted(self: Store[Any, Any]) -> list[EntryChange]:
         found = changes(self)
         sizes.append(len(found))
         return found
@@ -182,7 +182,7 @@ class Reads:
 
         def noted(
             self: MemoryChangelogs, topic: str, partition: int, begin: int, end: int
-        ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+        ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
             reads.begins.append(begin)
             return reads.read(self, topic, partition, begin, end)
 
@@ -251,25 +251,25 @@ def test_a_file_that_fails_during_the_work_is_restored(tmp_path: Path, is_read: 
 @pytest.mark.parametrize(
     ("bounds", "now_ms", "begin"),
     [
-        (Bounds("id", 0, 8), 0, 5),
-        (Bounds("id", 5, 5), 0, 5),
-        (Bounds("other", 0, 8), 0, 0),  # the topic was deleted and made again
-        (Bounds("id", 0, 3), 0, 0),
-        (Bounds("id", 6, 8), 0, 6),  # records after the file's position were deleted
-        (Bounds("id", 0, 8), task_file.TOMBSTONES_MS, 0),  # tombstones after the position may be gone
-        (Bounds("id", 0, 5), task_file.TOMBSTONES_MS, 5),
+        (ChangelogBounds("id", 0, 8), 0, 5),
+        (ChangelogBounds("id", 5, 5), 0, 5),
+        (ChangelogBounds("other", 0, 8), 0, 0),  # the topic was deleted and made again
+        (ChangelogBounds("id", 0, 3), 0, 0),
+        (ChangelogBounds("id", 6, 8), 0, 6),  # records after the file's position were deleted
+        (ChangelogBounds("id", 0, 8), task_file.TOMBSTONES_MS, 0),  # tombstones after the position may be gone
+        (ChangelogBounds("id", 0, 5), task_file.TOMBSTONES_MS, 5),
     ],
 )
 def test_a_file_that_does_not_fit_its_changelog_is_emptied(
-    tmp_path: Path, bounds: Bounds, now_ms: int, begin: int
+    tmp_path: Path, bounds: ChangelogBounds, now_ms: int, begin: int
 ) -> None:
     spec = spec_of(int)
-    file = TaskFile(tmp_path / "s.sqlite", Memory(SMALL), lambda: 0)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(SMALL), lambda: 0)
     store = open_store(file, spec)
     store.load([(b"a", b"\0" * 8)])
     file.note(spec.changelog, 5, b"{}")
     file.close()
-    file = TaskFile(tmp_path / "s.sqlite", Memory(SMALL), lambda: now_ms)
+    file = TaskFile(tmp_path / "s.sqlite", StoreCache(SMALL), lambda: now_ms)
     file.open()
     assert file.begin(spec.changelog, bounds) == begin
     is_kept = begin == 5

@@ -16,8 +16,8 @@ from ottla.streams.roster.entries import RUNNING, STANDBY, WorkerEntry
 from ottla.streams.roster.reading import read_roster
 from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
-from ottla.streams.state.committed import Change
-from ottla.streams.worker import Worker
+from ottla.streams.state.committed import EntryChange
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 COUNT = 2_000
@@ -160,7 +160,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
 
     def noted(
         self: ClusterChangelogs, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         missing.append(end - begin)
         return read(self, topic, partition, begin, end)
 
@@ -169,7 +169,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
         await client.admin.create_topic("again-out")
         for round_ in (1, 2, 3):
             await fill(client, "again-in", 100)
-            worker = Worker(app, ",".join(servers), data=str(tmp_path))
+            worker = ApplicationWorker(app, ",".join(servers), data=str(tmp_path))
             running = asyncio.create_task(worker.run())
             async with client.consumer("again-out", key=str, value=int) as consumer:
                 counts: dict[str | None, int | None] = {}
@@ -194,7 +194,7 @@ async def test_a_standby_goes_on_without_reading_everything(
 
     def noted(
         self: ClusterChangelogs, topic: str, partition: int, begin: int, end: int
-    ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
+    ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
         reads.append((begin, end))
         return read(self, topic, partition, begin, end)
 
@@ -202,7 +202,7 @@ async def test_a_standby_goes_on_without_reading_everything(
     async with ottla.connect(servers) as client, client.producer(key=int, value=int) as producer:
         for topic in ("safe-in", "safe-out"):
             await client.admin.create_topic(topic)
-        workers = [Worker(app, ",".join(servers), None, str(tmp_path)) for _ in range(2)]
+        workers = [ApplicationWorker(app, ",".join(servers), None, str(tmp_path)) for _ in range(2)]
         running = [asyncio.create_task(worker.run()) for worker in workers]
         while sorted(map(standby_tasks, await read_roster(client, "safe"))) != [(2, 2), (2, 2)]:
             await asyncio.sleep(0.05)

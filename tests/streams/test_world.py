@@ -9,7 +9,7 @@ import pytest
 from ottla.client import ConfigError, OttlaError
 from ottla.client.serializers import FunctionCodec
 from ottla.streams import App, Record, StepFailed, tumbling
-from ottla.streams.figures import Figures
+from ottla.streams.figures import StreamsMetrics
 from ottla.streams.testing import BEGAN_MS
 
 
@@ -129,7 +129,7 @@ def test_replaced_timestamps_are_counted_and_logged_once(caplog: pytest.LogCaptu
         for time_ms in (BEGAN_MS * 2, BEGAN_MS, BEGAN_MS * 3):
             world.send("in", time_ms)
         assert len(world.read("out")) == 3
-        page = Figures("devices", world._engine, lambda: 0).page().decode()
+        page = StreamsMetrics("devices", world._engine, lambda: 0).page().decode()
     assert 'ottla_streams_restamped_total{app="devices",step="to out"} 2.0' in page
     [logged] = caplog.messages
     assert f"to out: the topic does not accept the timestamp {BEGAN_MS * 2} of a result of in-0 at offset 0" in logged

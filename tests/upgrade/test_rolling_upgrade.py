@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ottla.client import Client, ConfigError, OttlaError, connect
-from ottla.protocol.records import BrokerEndpoint
+from ottla.protocol.metadata import BrokerEndpoint
 from ottla.raft.peers.levels import KNOWN
 from tests.compatibility.stored import codecs_of
 from tests.conftest import NIGHTLY

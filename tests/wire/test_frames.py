@@ -6,7 +6,7 @@ import struct
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.wire import masks
 from ottla.wire.frames import (
     GROW_BYTES,
@@ -221,7 +221,7 @@ def test_the_compiled_mask_is_where_it_was() -> None:
 
 
 def test_no_key_is_given_twice() -> None:
-    class Counting(SystemChance):
+    class Counting(SystemRandomSource):
         draws = 0
 
         def token_bytes(self, size: int) -> bytes:
@@ -229,7 +229,7 @@ def test_no_key_is_given_twice() -> None:
             return super().token_bytes(size)
 
     chance = Counting()
-    keys = masks.Keys(chance)
+    keys = masks.MaskingKeys(chance)
     given_out = [keys.next() for _ in range(3000)]
     assert {len(key) for key in given_out} == {4}
     assert len(set(given_out)) > 2990

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, FrameReader
+from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader
 from ottla.wire.frames import Opcode
 from ottla.wire.spare_buffer import SPARE_BYTES_MAX, SPARE_BYTES_MIN, SpareBuffer
 
@@ -72,7 +72,7 @@ async def test_streams_leave_kept_messages_alone(client: bool) -> None:
 
 
 def test_a_client_that_only_announces_a_request_gets_no_spare_buffer() -> None:
-    reader = FrameReader(bytearray(1 << 16), SIZE, offered())
+    reader = RequestFrameReader(bytearray(1 << 16), SIZE, offered())
     reader.buffer()[:4] = struct.pack(">i", SIZE)
     reader.received(4)
     assert reader.held_bytes == GROWN_FROM_BYTES
@@ -80,7 +80,7 @@ def test_a_client_that_only_announces_a_request_gets_no_spare_buffer() -> None:
 
 def test_kafka_connections_leave_kept_requests_alone() -> None:
     chance, shared, spare = random.Random(2), bytearray(1 << 16), SpareBuffer()
-    readers = [FrameReader(shared, SIZE, spare) for _ in range(2)]
+    readers = [RequestFrameReader(shared, SIZE, spare) for _ in range(2)]
     sent = [messages(chance) for _ in readers]
     left = [memoryview(b"".join(struct.pack(">i", len(each)) + each for each in some)) for some in sent]
     kept: list[list[bytes | memoryview]] = [[], []]

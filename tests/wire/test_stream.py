@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.wire import stream as stream_module
 from ottla.wire.frames import CloseCode, FrameReader, Opcode, Payload
-from ottla.wire.stream import BACKLOG_BYTES, QUEUE_MESSAGES_MAX, Stream, StreamEnded
+from ottla.wire.stream import BACKLOG_BYTES, QUEUE_MESSAGES_MAX, StreamEnded, WebSocketStream
 
 from .fake_transport import FakeHttp, FakeTransport, give
 from .test_frames import encode
@@ -19,11 +19,11 @@ class End:
     def __init__(self, *, ping_interval_s: float | None = None, client: bool = False) -> None:
         self.transport, self.http = FakeTransport(), FakeHttp()
         self.lost = 0
-        self.stream = Stream(
+        self.stream = WebSocketStream(
             self.transport,  # type: ignore[arg-type]
             self.http,
             message_bytes_max=8 << 20,
-            mask=SystemChance() if client else None,
+            mask=SystemRandomSource() if client else None,
             ping_interval_s=ping_interval_s,
             on_lost=self._on_lost,
         )

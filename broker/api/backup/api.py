@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset, ProducerId
 from ottla.protocol.backup.requests import (
     BackupMadeRequest,
@@ -22,18 +23,17 @@ from ottla.protocol.error_codes import ErrorCode
 from ...control.queue_messages import SharePartitionKey
 from ...coordinator.backup_hold import BackupHold
 from ...queue.restoring import restore_progress
-from ...queue.states import RemoteStates
-from ...replication.replica import Refused
+from ...queue.states import RemotePersister
 from ...replication.replica_manager import ReplicaManager
 from ...txn.coordinator import TransactionCoordinator
-from ...txn.records import State
+from ...txn.records import TransactionState
 from .reading import describe_logs, read_log
 
 POLL_S = 0.005
 
 
 class BackupApi:
-    """``read_metadata`` returns the newest metadata with its index, as a file of a snapshot. It raises Refused."""
+    """``read_metadata`` returns the newest metadata with its index, as a file of a snapshot. It raises ApiError."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class BackupApi:
         manager: ReplicaManager,
         hold: BackupHold,
         transactions: TransactionCoordinator,
-        states: RemoteStates,
+        states: RemotePersister,
         read_metadata: Callable[[], Awaitable[tuple[int, bytes]]],
     ) -> None:
         self._manager = manager
@@ -51,7 +51,7 @@ class BackupApi:
         self._read_metadata = read_metadata
 
     async def answer(self, request: BackupRequest) -> tuple[BackupResponse, list[bytes]]:
-        """Answer a request. Raises Refused."""
+        """Answer a request. Raises ApiError."""
         match request:
             case ReadLogRequest():
                 return await read_log(self._manager, request)
@@ -74,7 +74,7 @@ class BackupApi:
     async def _restore_queue(self, request: RestoreQueueRequest) -> QueueRestored:
         _, epoch = self._manager.leader_of(request.topic_id, request.partition)
         if epoch is None:
-            raise Refused(ErrorCode.UNKNOWN_TOPIC_ID, f"this node does not know the topic {request.topic_id}")
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, f"this node does not know the topic {request.topic_id}")
         key = SharePartitionKey(request.group_id, request.topic_id, request.partition)
         await restore_progress(self._states, key, epoch, request.progress)
         return QueueRestored()
@@ -98,5 +98,5 @@ class BackupApi:
             if not shard.loaded or shard.replica.high_watermark < shard.end:
                 return None
             decided = shard.state.decided.values()
-            found += [each.producer_id for each in decided if each.state is State.PREPARE_COMMIT]
+            found += [each.producer_id for each in decided if each.state is TransactionState.PREPARE_COMMIT]
         return tuple(found)

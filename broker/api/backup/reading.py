@@ -1,5 +1,6 @@
 """Reads logs for a backup, from their leaders and from followers."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.turns import in_turns
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
@@ -13,7 +14,6 @@ from ottla.protocol.backup.requests import (
 )
 from ottla.protocol.error_codes import ErrorCode
 
-from ...replication.replica import Refused
 from ...replication.replica_manager import ReplicaManager
 
 READ_BYTES_MAX = 4 << 20
@@ -33,7 +33,7 @@ def _described(manager: ReplicaManager, topic_id: TopicId, partition: int) -> De
         replica = manager.require(topic_id, partition)
         leader = replica.require_leader()
         if not leader.latest_is_known:
-            raise Refused(ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} has a new leader, which is not ready yet")
+            raise ApiError(ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} has a new leader, which is not ready yet")
         log, end = replica.log, leader.high_watermark
         return DescribedLog(
             topic_id,
@@ -47,7 +47,7 @@ def _described(manager: ReplicaManager, topic_id: TopicId, partition: int) -> De
             uncommitted=tuple(_uncommitted(log, end)),
             has_gaps=log.config.compacts or log.has_gaps,
         )
-    except Refused as refused:
+    except ApiError as refused:
         return DescribedLog(topic_id, partition, refused.error, str(refused))
     except LogError as error:
         return DescribedLog(topic_id, partition, ErrorCode.named(error.code), str(error))
@@ -61,22 +61,22 @@ def _uncommitted(log: PartitionLog, end: Offset) -> list[Uncommitted]:
 
 
 async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[LogRead, list[bytes]]:
-    """Return batches below the high watermark that this broker knows. Raises Refused."""
+    """Return batches below the high watermark that this broker knows. Raises ApiError."""
     key = TopicIdPartition(request.topic_id, request.partition)
     replica = manager.require(*key)
     if replica.known_leader is None:
-        raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has no leader")
+        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has no leader")
     offset, size = Offset(request.offset), min(request.max_bytes, READ_BYTES_MAX)
     try:
         if offset < replica.high_watermark:
             await manager.run_blocking(replica.log.loading(offset, size))
         if manager.find(key) is not replica:
-            raise Refused(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has left this broker")
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has left this broker")
         end = replica.high_watermark
         data = replica.log.read(offset, size, min(Offset(request.end), end)) if offset < end else b""
     except LogError as error:
-        raise Refused(ErrorCode.named(error.code), str(error)) from error
+        raise ApiError(ErrorCode.named(error.code), str(error)) from error
     except OSError as error:
-        raise Refused(ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}") from error
+        raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}") from error
     replica.traffic.bytes_out += len(data)
     return LogRead(end), [data]

@@ -1,7 +1,9 @@
 """The requests of workers about the jobs of a queue."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import SHARE_GROUPS_LEVEL
 from ottla.protocol.jobs import (
     DeadJob,
     DescribedJobs,
@@ -24,31 +26,29 @@ from ottla.protocol.jobs import (
 from ottla.raft.metadata.levels import level_to_use
 
 from ...control.queue_messages import SharePartitionKey
-from ...queue.job import Settled
-from ...queue.orders import Order, Said, Took
-from ...queue.queues import Queues
-from ...queue.served import Served
-from ...replication.replica import Refused
+from ...queue.job import AcknowledgeType
+from ...queue.orders import AcknowledgementBatch, ShareFetch, ShareFetchResult
+from ...queue.queues import SharePartitionManager
+from ...queue.served import SharePartition
 from ...replication.replica_manager import ReplicaManager
 
-LEVEL = 2
-"""The cluster's level from which on it has queues."""
 RESPONSE_BYTES_MAX = 4 << 20
 HELD_SHOWN = 100
 
 
-class JobsApi:
+class ShareApi:
     """Translates between workers and the queues of this broker."""
 
-    def __init__(self, manager: ReplicaManager, queues: Queues) -> None:
+    def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager
         self.queues = queues
 
     async def answer(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
-        """Answer a request. Raises Refused if the whole request is refused."""
-        if level_to_use(self._manager.image) < LEVEL:
-            raise Refused(
-                ErrorCode.UNSUPPORTED_VERSION, f"queues need a cluster of level {LEVEL}: ottla upgrade finalize"
+        """Answer a request. Raises ApiError if the whole request is refused."""
+        if level_to_use(self._manager.image) < SHARE_GROUPS_LEVEL:
+            raise ApiError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"queues need a cluster of level {SHARE_GROUPS_LEVEL}: ottla upgrade finalize",
             )
         match request:
             case TakeJobsRequest():
@@ -56,7 +56,7 @@ class JobsApi:
             case SettleJobsRequest():
                 keys = (SharePartitionKey(request.group_id, request.topic_id, n) for n in request.renewed_partitions)
                 await self.queues.renew(keys, request.member_id)
-                errors = await self.queues.settle(_said(request))
+                errors = await self.queues.settle(_acknowledgements(request))
                 return SettleJobsResponse(errors), []
             case StopWaitingRequest():
                 self.queues.stop_waiting(request.wait_id)
@@ -70,7 +70,7 @@ class JobsApi:
     # --- taking ------------------------------------------------------------------------------------------------------
 
     async def _take(self, request: TakeJobsRequest, bytes_max: int) -> tuple[TakeJobsResponse, list[bytes]]:
-        order = Order(
+        order = ShareFetch(
             tuple(SharePartitionKey(request.group_id, request.topic_id, number) for number in request.partitions),
             request.member_id,
             request.count,
@@ -78,7 +78,7 @@ class JobsApi:
             request.max_wait_ms / 1000,
             request.wait_id,
         )
-        took = await self.queues.take(order, _said(request))
+        took = await self.queues.take(order, _acknowledgements(request))
         results = [self._refusal(request, key.partition, refused) for key, refused in took.refused.items()]
         results += [TakeResult(key.partition, ErrorCode.NONE) for key in took.available]
         batches: list[bytes] = []
@@ -89,7 +89,7 @@ class JobsApi:
             batches += parts
         return TakeJobsResponse(tuple(results), _lock_ms(took), took.settled), batches
 
-    def _refusal(self, request: TakeJobsRequest, partition: int, refused: Refused) -> TakeResult:
+    def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
         leader, epoch = self._manager.leader_of(request.topic_id, partition)
         return TakeResult(partition, refused.error, message=str(refused), leader=leader, leader_epoch=epoch)
 
@@ -100,7 +100,7 @@ class JobsApi:
             served = self.queues.served(SharePartitionKey(request.group_id, request.topic_id, partition))
             await served.loaded()
             return _described(served)
-        except Refused as refused:
+        except ApiError as refused:
             return DescribedJobs(partition, refused.error, str(refused))
 
     async def _revive(self, request: ReviveJobsRequest, job: DeadJob) -> ErrorCode:
@@ -112,18 +112,18 @@ class JobsApi:
             revived = jobs.revive(Offset(job.offset), job.taking, self.queues.clock.now_ms())
             served.settled()
             await served.committed()
-        except Refused as refused:
+        except ApiError as refused:
             return refused.error
         return ErrorCode.NONE if revived else ErrorCode.INVALID_RECORD_STATE
 
 
-def _said(request: TakeJobsRequest | SettleJobsRequest) -> list[Said]:
+def _acknowledgements(request: TakeJobsRequest | SettleJobsRequest) -> list[AcknowledgementBatch]:
     return [
-        Said(
+        AcknowledgementBatch(
             SharePartitionKey(request.group_id, request.topic_id, item.partition),
             item.first,
             item.last,
-            Settled(item.how),
+            AcknowledgeType(item.how),
             item.taking,
             item.made_ms,
             None,
@@ -134,11 +134,11 @@ def _said(request: TakeJobsRequest | SettleJobsRequest) -> list[Said]:
     ]
 
 
-def _lock_ms(took: Took) -> int:
+def _lock_ms(took: ShareFetchResult) -> int:
     return min((int(served.limits().lock_s * 1000) for served, _, _ in took.handfuls), default=0)
 
 
-def _described(served: Served) -> DescribedJobs:
+def _described(served: SharePartition) -> DescribedJobs:
     jobs = served.jobs
     assert jobs is not None
     now_s = served.clock.monotonic()

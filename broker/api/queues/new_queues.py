@@ -1,21 +1,22 @@
 """The configs of share groups that are made for workers, not for Kafka's consumers."""
 
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
+from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.queues import OpenQueueRequest
-from ottla.protocol.share_starts import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, AlterGroupConfigs2, ConfigChange
 
 from ...group.coordinator import GroupCoordinator
 from ...replication.replica_manager import ReplicaManager
-from ..quorum_door import QuorumDoor
+from ..quorum_door import ControllerClient
 
 DEAD_LETTERS = "dlq."
 TOPIC_NAME_MAX = 249
 
 
-class NewQueues:
+class QueueDefaults:
     """Sets the configs of new groups, so that no failed job is lost and none is retried without a pause."""
 
-    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, door: QuorumDoor) -> None:
+    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, door: ControllerClient) -> None:
         self._manager = manager
         self._coordinator = coordinator
         self._door = door
@@ -34,5 +35,5 @@ class NewQueues:
         known = self._manager.image.group_configs.get(group, {})
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
         if changes:
-            command = AlterGroupConfigs if self._door.level < 3 else AlterGroupConfigs2
+            command = AlterGroupConfigs if self._door.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
             await self._door.decide(command(group, changes), "")

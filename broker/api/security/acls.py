@@ -2,8 +2,9 @@
 
 import msgspec
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ConfigsAltered
 from ottla.protocol.security.acls import (
     AclEntry as ToldEntry,
     AclFilter as ToldFilter,
@@ -19,18 +20,17 @@ from ottla.raft.metadata.security.commands import FILTERS_AT_ONCE, CreateAcls, D
 from ottla.raft.metadata.security.filters import AclFilter, selected
 from ottla.raft.metadata.security.state import AclEntry, Security
 
-from ...replication.replica import Refused
-from ..quorum_door import QuorumDoor
+from ..quorum_door import ControllerClient
 
 
-async def create_acls(door: QuorumDoor, request: CreateAclsRequest) -> ConfigsAltered:
-    """Add all entries or none. Raises Refused: INVALID_REQUEST, POLICY_VIOLATION ..."""
+async def create_acls(door: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
+    """Add all entries or none. Raises ApiError: INVALID_REQUEST, POLICY_VIOLATION ..."""
     _, index = await door.decide(CreateAcls(tuple(map(stored_entry, request.entries))), request.change_id)
     return ConfigsAltered(index)
 
 
-async def delete_acls(door: QuorumDoor, request: DeleteAclsRequest) -> DeleteAclsResponse:
-    """Remove the selected entries, a limited number at a time. If this fails, some may be removed. Raises Refused."""
+async def delete_acls(door: ControllerClient, request: DeleteAclsRequest) -> DeleteAclsResponse:
+    """Remove the selected entries, a limited number at a time. If this fails, some may be removed. Raises ApiError."""
     filters = tuple(map(stored_filter, request.filters))
     removed: set[AclEntry] = set()
     index = part = 0
@@ -52,22 +52,22 @@ def list_acls(security: Security, request: ListAclsRequest) -> ListAclsResponse:
 
 
 def stored_entry(entry: ToldEntry) -> AclEntry:
-    """Return the entry as the quorum stores it. Raises Refused if the quorum would refuse it."""
+    """Return the entry as the quorum stores it. Raises ApiError if the quorum would refuse it."""
     try:
         found = msgspec.convert(msgspec.structs.astuple(entry), AclEntry)
     except msgspec.ValidationError as error:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"the ACL entry is not valid: {error}") from error
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the ACL entry is not valid: {error}") from error
     if (why := why_illegal_entry(found)) is not None:
-        raise Refused(ErrorCode.INVALID_REQUEST, why)
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
     return found
 
 
 def stored_filter(wanted: ToldFilter) -> AclFilter:
-    """Return the filter as the quorum reads it. Raises Refused."""
+    """Return the filter as the quorum reads it. Raises ApiError."""
     try:
         return msgspec.convert(msgspec.structs.astuple(wanted), AclFilter)
     except msgspec.ValidationError as error:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"the filter for ACL entries is not valid: {error}") from error
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the filter for ACL entries is not valid: {error}") from error
 
 
 def told_entry(entry: AclEntry) -> ToldEntry:

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
-from ottla.protocol.records import ConfigsAltered
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.security.acls import (
     CheckAclRequest,
     CheckAclResponse,
@@ -21,10 +21,10 @@ from ...replication.replica_manager import ReplicaManager
 from ...security.authorizer import Authorizer
 from ...security.trial import Trial
 from ...tls.certificates import Certificates
-from ..quorum_door import QuorumDoor
+from ..quorum_door import ControllerClient
 from .acls import create_acls, delete_acls, list_acls, told_entry
 from .logins import add_token, list_tokens, remove_tokens
-from .modes import Modes
+from .modes import SecurityModeHandler
 from .quotas import alter_quotas, list_quotas
 from .trial import list_refusals
 from .users import alter_users, list_users, remove_user
@@ -44,7 +44,7 @@ class SecurityApi:
         self,
         *,
         manager: ReplicaManager,
-        door: QuorumDoor,
+        door: ControllerClient,
         has_secret: bool,
         trial: Trial,
         certificates: Certificates | None = None,
@@ -55,7 +55,7 @@ class SecurityApi:
         self._trial = trial
         self._manager = manager
         self._door = door
-        self._modes = Modes(door, self._current, certificates, without_tls, has_secret=has_secret)
+        self._modes = SecurityModeHandler(door, self._current, certificates, without_tls, has_secret=has_secret)
         self._authorizer = Authorizer(NO_SECURITY)
         self._indexed = NO_SECURITY
 

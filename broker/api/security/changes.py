@@ -14,7 +14,7 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
 )
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.results import AclsDeleted, QuotasAltered, Result, TopicCreation, UsersAltered
+from ottla.raft.metadata.results import AclsDeleted, CommandResult, QuotasAltered, TopicCreation, UsersAltered
 from ottla.raft.metadata.security.commands import (
     AddToken,
     AlterQuotas,
@@ -32,7 +32,7 @@ from ...security.acl_text import entry_text
 _MODES = {"on-tls": "mode=on", "on": "mode=on, plain text allowed"}
 
 
-class Change(NamedTuple):
+class AuditedChange(NamedTuple):
     """One change of a resource, as the audit log describes it. It contains no secrets."""
 
     operation: str
@@ -40,20 +40,22 @@ class Change(NamedTuple):
     detail: str = ""
 
 
-def changes_of(body: Body, result: Result, before: MetadataImage) -> Iterator[Change]:
+def changes_of(body: Body, result: CommandResult, before: MetadataImage) -> Iterator[AuditedChange]:
     """Yield the changes that a command has made. ``before`` is the metadata when it was sent."""
     match body, result:
         case CreateTopic(name=name), TopicCreation(created=True, partition_count=count):
-            yield Change("create", f"topic:{name}", f"partitions={count}")
+            yield AuditedChange("create", f"topic:{name}", f"partitions={count}")
         case DeleteTopic(topic_id=topic_id), _:
-            yield Change("delete", _topic(topic_id, before))
+            yield AuditedChange("delete", _topic(topic_id, before))
         case CreatePartitions(topic_id=topic_id, new_count=count), _:
-            yield Change("alter", _topic(topic_id, before), f"partitions={count}")
+            yield AuditedChange("alter", _topic(topic_id, before), f"partitions={count}")
         case AlterConfigs() | AlterConfigs2(), _:
             place = f"node:{body.broker}" if body.broker else "cluster"
-            yield Change("alter-configs", place if body.topic_id is None else _topic(body.topic_id, before), _set(body))
+            yield AuditedChange(
+                "alter-configs", place if body.topic_id is None else _topic(body.topic_id, before), _set(body)
+            )
         case AlterGroupConfigs(group_id=group_id), _:
-            yield Change("alter-configs", f"group:{group_id}", _set(body))
+            yield AuditedChange("alter-configs", f"group:{group_id}", _set(body))
         case _:
             yield from _of_security(body, result)
 
@@ -67,23 +69,25 @@ def _set(body: AlterConfigs | AlterConfigs2 | AlterGroupConfigs) -> str:
     return " ".join(f"{each.key}={each.value}" if each.op != "delete" else f"{each.key}=" for each in body.changes)
 
 
-def _of_security(body: Body, result: Result) -> Iterator[Change]:
+def _of_security(body: Body, result: CommandResult) -> Iterator[AuditedChange]:
     match body, result:
         case AlterUsers(changes=users), UsersAltered(failed=failed):
             refused = {each.name for each in failed}
-            yield from (Change("alter", f"user:{each.name}", _user(each)) for each in users if each.name not in refused)
+            yield from (
+                AuditedChange("alter", f"user:{each.name}", _user(each)) for each in users if each.name not in refused
+            )
         case RemoveUser(name=name), _:
-            yield Change("delete", f"user:{name}")
+            yield AuditedChange("delete", f"user:{name}")
         case CreateAcls(entries=entries), _:
-            yield from (Change("create", "acl", entry_text(entry)) for entry in entries)
+            yield from (AuditedChange("create", "acl", entry_text(entry)) for entry in entries)
         case DeleteAcls(), AclsDeleted(entries=entries):
-            yield from (Change("delete", "acl", entry_text(entry)) for entry in entries)
+            yield from (AuditedChange("delete", "acl", entry_text(entry)) for entry in entries)
         case AddToken(user=user, digest=digest), _:
-            yield Change("create", f"token:{digest.hex()[:12]}", f"user={user}")
+            yield AuditedChange("create", f"token:{digest.hex()[:12]}", f"user={user}")
         case RemoveTokens(digests=digests), _:
-            yield from (Change("delete", f"token:{digest.hex()[:12]}") for digest in digests)
+            yield from (AuditedChange("delete", f"token:{digest.hex()[:12]}") for digest in digests)
         case SetMode(mode=mode), _:
-            yield Change("alter", "cluster", _MODES.get(mode, f"mode={mode}"))
+            yield AuditedChange("alter", "cluster", _MODES.get(mode, f"mode={mode}"))
         case AlterQuotas(changes=quotas), QuotasAltered(failed=problems):
             numbers = {each.number for each in problems}
             for number, quota in enumerate(quotas):
@@ -92,7 +96,7 @@ def _of_security(body: Body, result: Result) -> Iterator[Change]:
                     limits = " ".join(
                         f"{name}={'' if limit is None else limit}" for name, limit in quota.limits.items()
                     )
-                    yield Change("alter", f"quota:{whom}", limits)
+                    yield AuditedChange("alter", f"quota:{whom}", limits)
 
 
 def _user(change: UserChange) -> str:

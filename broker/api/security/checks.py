@@ -7,27 +7,18 @@ from typing import NamedTuple, get_args
 
 from msgspec.structs import replace
 
+from ottla.broker.errors import ApiError
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import TopicId
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import OWN_PASSWORD_LEVEL
+from ottla.protocol.fetch import FetchRequest, FetchResponse, FetchResult
 from ottla.protocol.frames import split_batches
-from ottla.protocol.groups import ConsumerGroupHeartbeatRequest
-from ottla.protocol.records import (
-    ErrorResponse,
-    FetchRequest,
-    FetchResponse,
-    FetchResult,
-    InitProducerIdRequest,
-    MetadataRequest,
-    MetadataResponse,
-    ProduceRequest,
-    ProduceResponse,
-    ProduceResult,
-    Request,
-    Response,
-    TopicMetadata,
-)
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
+from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.protocol.schemas import SchemasRequest
 from ottla.protocol.security.logins import AddTokenRequest
 from ottla.protocol.security.refusals import refusal_text
@@ -39,14 +30,13 @@ from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
-from ...replication.replica import Refused
 from ...security.access import ANONYMOUS
 from ...security.caller import Caller
-from .permissions import PERMISSIONS, Need, Shown, is_change
+from .permissions import PERMISSIONS, Filtered, PerRequest, is_change
 from .schema_access import SchemaAccess
 
-Answer = tuple[Response, Sequence[Content]]
-Begin = Callable[[Request, memoryview], Awaitable[Answer]]
+AuthorizedResponse = tuple[Response, Sequence[Content]]
+BeginRequest = Callable[[Request, memoryview], Awaitable[AuthorizedResponse]]
 
 ERRORS: dict[ResourceType, ErrorCode] = {
     "topic": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -58,12 +48,12 @@ NO_TOPIC = ","
 """No topic can have this name. So only a permission for all topics covers it, and as a pattern it matches none."""
 UNKNOWN_ID = "this node does not know a topic with this id"
 NOTHING = memoryview(b"")
-OWN_PASSWORD_LEVEL = 3
+
 _OF_ADMINISTRATORS = frozenset(get_args(SecurityRequest))
 """Requests with which somebody secures the cluster. They are no clients that have still to move."""
 
 
-class Permitted(NamedTuple):
+class AuthorizedProduce(NamedTuple):
     """The part of a produce request that is allowed.
 
     ``complete`` adds the other results to the response. It is None if the whole request is allowed.
@@ -75,10 +65,10 @@ class Permitted(NamedTuple):
     why: str  # why the rest is refused, or ""
 
 
-class Checks:
+class RequestAuthorizer:
     """Checks the requests of one client. ``begin`` answers requests that are allowed, and ``image`` is the newest."""
 
-    def __init__(self, caller: Caller, begin: Begin, image: Callable[[], MetadataImage]) -> None:
+    def __init__(self, caller: Caller, begin: BeginRequest, image: Callable[[], MetadataImage]) -> None:
         self.caller = caller
         self._begin = begin
         self._image = image
@@ -113,21 +103,21 @@ class Checks:
             case SchemasRequest():
                 pass  # see ``answers``
             case _:
-                with suppress(Refused):  # of an unknown topic id
+                with suppress(ApiError):  # of an unknown topic id
                     self._require(request)
 
-    def _refusal(self, operation: Operation, resource: ResourceType, name: str) -> Refused:
+    def _refusal(self, operation: Operation, resource: ResourceType, name: str) -> ApiError:
         error = ERRORS.get(resource, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        return Refused(error, refusal_text(self.caller.principal, operation, resource, name))
+        return ApiError(error, refusal_text(self.caller.principal, operation, resource, name))
 
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
-    def begin(self, request: Request, body: memoryview) -> Awaitable[Answer]:
+    def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
         """Answer any request except Produce. Raises BadFrame if the frame contains batches."""
         split_batches(body, ())
         return self._answer(request)
 
-    async def _answer(self, request: Request) -> Answer:
+    async def _answer(self, request: Request) -> AuthorizedResponse:
         try:
             if isinstance(request, FetchRequest):
                 return await self._fetch(request)
@@ -144,7 +134,7 @@ class Checks:
             else:
                 with self.caller.while_authorized(partial(self._require, request)):
                     response, parts = await self._begin(request, NOTHING)
-        except Refused as refused:
+        except ApiError as refused:
             return ErrorResponse(refused.error, str(refused)), []
         return self._visible(request, response), parts
 
@@ -187,10 +177,10 @@ class Checks:
         if row is None:  # a bug, which must not open a door
             raise self._refusal("all", "cluster", CLUSTER)
         for need in row:
-            if isinstance(need, Need):
+            if isinstance(need, PerRequest):
                 for name in need.names(request, image):
                     if name is None:
-                        raise Refused(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
+                        raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
                     if not may(need.operation, need.resource, name, or_cluster=need.or_cluster):
                         raise self._refusal(need.operation, need.resource, name)
 
@@ -228,7 +218,7 @@ class Checks:
             return response
         may = self.caller.may
         for need in PERMISSIONS[type(request)]:
-            if isinstance(need, Shown) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
+            if isinstance(need, Filtered) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
                 elements = getattr(response, need.answered)
                 shown = tuple(each for each in elements if may(need.operation, need.resource, getattr(each, need.name)))
                 response = replace(response, **{need.answered: shown})
@@ -275,18 +265,18 @@ class Checks:
 
     # --- partitions that are allowed one by one ----------------------------------------------------------------------
 
-    def _refused(self, operation: Operation, topic_ids: Iterable[TopicId]) -> dict[TopicId, Refused]:
+    def _refused(self, operation: Operation, topic_ids: Iterable[TopicId]) -> dict[TopicId, ApiError]:
         """Return the topics among these that the client may not use in this way, and why."""
-        image, refused = self._image(), dict[TopicId, Refused]()
+        image, refused = self._image(), dict[TopicId, ApiError]()
         for topic_id in set(topic_ids):
             topic = image.topic_by_id(topic_id)
             if topic is None:
-                refused[topic_id] = Refused(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
+                refused[topic_id] = ApiError(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
             elif not self.caller.is_permitted(operation, "topic", topic.name):
                 refused[topic_id] = self._refusal(operation, "topic", topic.name)
         return refused
 
-    async def _fetch(self, request: FetchRequest) -> Answer:
+    async def _fetch(self, request: FetchRequest) -> AuthorizedResponse:
         while True:
             refused = self._refused("read", (asked.topic_id for asked in request.partitions))
             allowed = tuple(asked for asked in request.partitions if asked.topic_id not in refused)
@@ -305,7 +295,7 @@ class Checks:
             )
             return FetchResponse(merged), parts
 
-    def permitted(self, request: ProduceRequest, batches: list[memoryview]) -> Permitted:
+    def permitted(self, request: ProduceRequest, batches: list[memoryview]) -> AuthorizedProduce:
         """Return the part of a produce request that the client may write."""
         refused = self._refused("write", (target.topic_id for target in request.partitions))
         name = request.transactional_id
@@ -313,7 +303,7 @@ class Checks:
             why = self._refusal("write", "transactional-id", name)
             refused = dict.fromkeys((target.topic_id for target in request.partitions), why)
         if not refused:
-            return Permitted(request, batches, None, "")
+            return AuthorizedProduce(request, batches, None, "")
         kept = [index for index, target in enumerate(request.partitions) if target.topic_id not in refused]
         targets = request.partitions
 
@@ -330,4 +320,4 @@ class Checks:
 
         allowed = replace(request, partitions=tuple(targets[index] for index in kept))
         reason = next((str(why) for why in refused.values()), "")
-        return Permitted(allowed, [batches[index] for index in kept], complete, reason)
+        return AuthorizedProduce(allowed, [batches[index] for index in kept], complete, reason)

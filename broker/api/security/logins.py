@@ -1,6 +1,6 @@
 """Changes the cluster's tokens through the quorum, and lists them."""
 
-from ottla.protocol.records import ConfigsAltered
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.security.logins import (
     AddTokenRequest,
     ListTokensResponse,
@@ -10,16 +10,16 @@ from ottla.protocol.security.logins import (
 from ottla.raft.metadata.security.commands import AddToken, RemoveTokens
 from ottla.raft.metadata.security.state import Security
 
-from ..quorum_door import QuorumDoor
+from ..quorum_door import ControllerClient
 
 
-async def add_token(door: QuorumDoor, request: AddTokenRequest) -> ConfigsAltered:
+async def add_token(door: ControllerClient, request: AddTokenRequest) -> ConfigsAltered:
     """Add a token. Raises Refused: RESOURCE_NOT_FOUND, INVALID_REQUEST, POLICY_VIOLATION ..."""
     _, index = await door.decide(AddToken(request.digest, request.user, request.expires_at_ms), request.change_id)
     return ConfigsAltered(index)
 
 
-async def remove_tokens(door: QuorumDoor, request: RemoveTokensRequest) -> ConfigsAltered:
+async def remove_tokens(door: ControllerClient, request: RemoveTokensRequest) -> ConfigsAltered:
     """Remove tokens. Raises Refused if the quorum cannot decide."""
     _, index = await door.decide(RemoveTokens(request.digests), request.change_id)
     return ConfigsAltered(index)

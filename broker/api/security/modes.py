@@ -3,16 +3,16 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ConfigsAltered
 from ottla.protocol.security.logins import SetModeRequest
 from ottla.raft.metadata.security.commands import SetMode
 from ottla.raft.metadata.security.state import Mode, Security
 
-from ...replication.replica import Refused
 from ...tls.certificates import Certificates
 from ...tls.contexts import BadCertificate
-from ..quorum_door import QuorumDoor
+from ..quorum_door import ControllerClient
 
 NO_SECRET = "the nodes of this cluster have no secret, so others could pose as one"
 NO_TLS = "a node cannot answer TLS, which other machines need in mode on"
@@ -22,7 +22,7 @@ READY_S = 45.0
 PAUSE_S = 0.1
 
 
-class Modes:
+class SecurityModeHandler:
     """Sets the mode. ``security`` returns the committed users, and the present mode.
 
     ``without_tls`` returns a problem for each other node that does not answer TLS.
@@ -30,7 +30,7 @@ class Modes:
 
     def __init__(
         self,
-        door: QuorumDoor,
+        door: ControllerClient,
         security: Callable[[], Awaitable[Security]],
         certificates: Certificates | None,
         without_tls: Callable[[], Awaitable[list[str]]],
@@ -46,16 +46,16 @@ class Modes:
     async def set(self, request: SetModeRequest) -> ConfigsAltered:
         """Set the mode.
 
-        Raises Refused: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot answer
+        Raises ApiError: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot answer
         TLS, which mode ``on`` demands from other machines.
         """
         if request.mode != "open" and not self._has_secret:
-            raise Refused(ErrorCode.INVALID_REQUEST, NO_SECRET)
+            raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET)
         mode: Mode = request.mode
         if mode == "on" and not request.plain_text and self._certificates is not None:
             security = await self._security()
             if not any(user.is_super for user in security.users.values()):
-                raise Refused(ErrorCode.INVALID_REQUEST, NO_SUPER_USER)
+                raise ApiError(ErrorCode.INVALID_REQUEST, NO_SUPER_USER)
             await self._until_all_answer_tls(self._certificates, security.mode)
             mode = "on-tls"
         _, index = await self._door.decide(SetMode(mode), request.change_id)
@@ -66,11 +66,11 @@ class Modes:
         try:
             await certificates.begin()
         except BadCertificate as error:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {str(error.args[0]).rstrip('.')}") from error
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {str(error.args[0]).rstrip('.')}") from error
         if present == "open":
             await self._door.decide(SetMode("trial"), "")
         deadline_s = asyncio.get_running_loop().time() + READY_S
         while problems := await self._without_tls():
             if asyncio.get_running_loop().time() >= deadline_s:
-                raise Refused(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {'; '.join(problems)}")
+                raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {'; '.join(problems)}")
             await asyncio.sleep(PAUSE_S)

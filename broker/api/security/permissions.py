@@ -9,29 +9,64 @@ from typing import Any, NamedTuple, get_args
 from ottla.protocol import (
     clients,
     dry_runs,
-    groups,
     hanging_transactions as hanging,
     jobs,
     queues,
-    records,
     replicas,
     schemas,
     transactions,
 )
+from ottla.protocol.admin import (
+    AlterConfigsRequest,
+    AlterPartitionReassignmentsRequest,
+    CreatePartitionsRequest,
+    CreateTopicRequest,
+    DeleteTopicRequest,
+    DescribeConfigsRequest,
+    DescribeReplicasRequest,
+    DrainBrokerRequest,
+    ElectLeadersRequest,
+    RetireNodeRequest,
+    SaveMetadataRequest,
+    SetLevelRequest,
+)
 from ottla.protocol.backup.requests import BackupMadeRequest, BackupRequest
 from ottla.protocol.backup.restoring import RestoreLogRequest, RestoreQueueRequest
+from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
+from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
+from ottla.protocol.fetch import FetchRequest, ReplicaFetchRequest
+from ottla.protocol.group_admin import (
+    ConsumerGroupDescribeRequest,
+    DeleteGroupsRequest,
+    DescribeGroupsRequest,
+    FindCoordinatorRequest,
+    ListGroupsRequest,
+)
+from ottla.protocol.metadata import MetadataRequest
+from ottla.protocol.nodes import DescribeNodeRequest, HistoryRequest, KafkaMetricsRequest
+from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
+from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from ottla.protocol.security import acls, logins, quotas, trial, users
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    DeleteShareOffsetsRequest,
+    DescribeShareOffsetsRequest,
+    ShareGroupDescribeRequest,
+    ShareGroupHeartbeatRequest,
+)
+from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...security.reauthorization import CHANGING
 
-Names = Callable[[Any, MetadataImage], Iterable[str | None]]
+ResourceNames = Callable[[Any, MetadataImage], Iterable[str | None]]
 """Returns the names of the resources in a request. None stands for a topic id that this node does not know."""
 
 
-class Need(NamedTuple):
+class PerRequest(NamedTuple):
     """The whole request is refused without this permission for each of the names.
 
     With ``or_cluster``, the same permission for the cluster is enough.
@@ -39,11 +74,11 @@ class Need(NamedTuple):
 
     operation: Operation
     resource: ResourceType
-    names: Names
+    names: ResourceNames
     or_cluster: bool = False
 
 
-class Shown(NamedTuple):
+class Filtered(NamedTuple):
     """Elements of the response that need the permission, and are left out without it.
 
     ``answered`` is the field with the elements, and ``name`` that of the name in an element.
@@ -56,18 +91,18 @@ class Shown(NamedTuple):
     or_cluster: bool = False
 
 
-class InItsCode(NamedTuple):
+class CheckedByHandler(NamedTuple):
     """The module ``checks`` applies this permission by itself, for example to each partition."""
 
     operation: Operation
     resource: ResourceType
 
 
-class Nothing(NamedTuple):
+class NoPermission(NamedTuple):
     """Everybody who has logged in may send the request."""
 
 
-def _field(name: str) -> Names:
+def _field(name: str) -> ResourceNames:
     """Return the name or the names in a field of the request. The field may be empty."""
 
     def names(request: Any, image: MetadataImage) -> Iterable[str]:
@@ -77,12 +112,12 @@ def _field(name: str) -> Names:
     return names
 
 
-def _each(field: str, name: str = "topic") -> Names:
+def _each(field: str, name: str = "topic") -> ResourceNames:
     """Return the name in each element of a field, which may be None."""
     return lambda request, image: {getattr(element, name) for element in getattr(request, field) or ()}
 
 
-def _topics_by_id(field: str = "partitions") -> Names:
+def _topics_by_id(field: str = "partitions") -> ResourceNames:
     """Return the topics whose ids are in a field: as its value, in each element, or first in each tuple."""
 
     def names(request: Any, image: MetadataImage) -> Iterable[str | None]:
@@ -180,126 +215,139 @@ def _schemas_read(request: Any, image: MetadataImage) -> Iterable[str]:
     return () if is_open else (schema_topic(_subject(path)),)
 
 
-_READ_GROUP = Need("read", "group", _field("group_id"))
-_DELETE_GROUP = Need("delete", "group", _field("group_id"))
-_DESCRIBE_GROUP, _DESCRIBE_GROUPS = (Need("describe", "group", _field(name)) for name in ("group_id", "group_ids"))
-_READ_TOPICS, _DESCRIBE_TOPICS = (Need(operation, "topic", _each("partitions")) for operation in ("read", "describe"))
-_DESCRIBE_TOPICS_BY_ID = Need("describe", "topic", _topics_by_id())
-_READ_QUEUE, _DESCRIBE_QUEUE = (
-    Need(operation, "topic", _topics_by_id("topic_id")) for operation in ("read", "describe")
+_READ_GROUP = PerRequest("read", "group", _field("group_id"))
+_DELETE_GROUP = PerRequest("delete", "group", _field("group_id"))
+_DESCRIBE_GROUP, _DESCRIBE_GROUPS = (
+    PerRequest("describe", "group", _field(name)) for name in ("group_id", "group_ids")
 )
-_SUBSCRIBE = Need("describe", "topic", _field("subscribed_topic_names"))
-_WRITE_TRANSACTION = Need("write", "transactional-id", _field("transactional_id"))
-_DESCRIBE_CLUSTER, _ALTER_CLUSTER = (Need(operation, "cluster", _cluster) for operation in ("describe", "alter"))
+_READ_TOPICS, _DESCRIBE_TOPICS = (
+    PerRequest(operation, "topic", _each("partitions")) for operation in ("read", "describe")
+)
+_DESCRIBE_TOPICS_BY_ID = PerRequest("describe", "topic", _topics_by_id())
+_READ_QUEUE, _DESCRIBE_QUEUE = (
+    PerRequest(operation, "topic", _topics_by_id("topic_id")) for operation in ("read", "describe")
+)
+_SUBSCRIBE = PerRequest("describe", "topic", _field("subscribed_topic_names"))
+_WRITE_TRANSACTION = PerRequest("write", "transactional-id", _field("transactional_id"))
+_DESCRIBE_CLUSTER, _ALTER_CLUSTER = (PerRequest(operation, "cluster", _cluster) for operation in ("describe", "alter"))
 
-Row = tuple[Need | Shown | InItsCode | Nothing, ...]
+SdkPermissions = tuple[PerRequest | Filtered | CheckedByHandler | NoPermission, ...]
 
-_ROWS: Mapping[type, Row] = {
+_ROWS: Mapping[type, SdkPermissions] = {
     # records
-    records.MetadataRequest: (InItsCode("describe", "topic"), InItsCode("create", "topic")),
-    records.ProduceRequest: (InItsCode("write", "topic"), InItsCode("write", "transactional-id")),
-    records.FetchRequest: (InItsCode("read", "topic"),),
-    records.ReplicaFetchRequest: (Need("cluster-action", "cluster", _cluster),),
-    records.ListOffsetsRequest: (_DESCRIBE_TOPICS_BY_ID,),
-    records.DeleteRecordsRequest: (Need("delete", "topic", _topics_by_id()),),
-    records.InitProducerIdRequest: (InItsCode("idempotent-write", "cluster"), InItsCode("write", "topic")),
-    replicas.OffsetForLeaderEpochRequest: (_DESCRIBE_TOPICS_BY_ID,),
-    replicas.DescribeProducersRequest: (Need("read", "topic", _topics_by_id()),),
-    # topics and settings
-    records.CreateTopicRequest: (Need("create", "topic", _field("name"), or_cluster=True),),
-    records.DeleteTopicRequest: (Need("delete", "topic", _field("name")),),
-    records.CreatePartitionsRequest: (Need("alter", "topic", _field("name")),),
-    records.DescribeReplicasRequest: (_DESCRIBE_TOPICS_BY_ID,),
-    records.AlterConfigsRequest: (
-        Need("alter-configs", "topic", _field("topic")),
-        Need("alter-configs", "group", _field("group")),
-        Need("alter-configs", "cluster", _without_owner),
+    MetadataRequest: (CheckedByHandler("describe", "topic"), CheckedByHandler("create", "topic")),
+    ProduceRequest: (CheckedByHandler("write", "topic"), CheckedByHandler("write", "transactional-id")),
+    FetchRequest: (CheckedByHandler("read", "topic"),),
+    ReplicaFetchRequest: (PerRequest("cluster-action", "cluster", _cluster),),
+    ListOffsetsRequest: (_DESCRIBE_TOPICS_BY_ID,),
+    DeleteRecordsRequest: (PerRequest("delete", "topic", _topics_by_id()),),
+    InitProducerIdRequest: (
+        CheckedByHandler("idempotent-write", "cluster"),
+        CheckedByHandler("write", "topic"),
     ),
-    records.DescribeConfigsRequest: (
-        Need("describe-configs", "topic", _field("topic")),
-        Need("describe-configs", "group", _field("group")),
-        Need("describe-configs", "cluster", _without_owner),
+    replicas.OffsetForLeaderEpochRequest: (_DESCRIBE_TOPICS_BY_ID,),
+    replicas.DescribeProducersRequest: (PerRequest("read", "topic", _topics_by_id()),),
+    # topics and settings
+    CreateTopicRequest: (PerRequest("create", "topic", _field("name"), or_cluster=True),),
+    DeleteTopicRequest: (PerRequest("delete", "topic", _field("name")),),
+    CreatePartitionsRequest: (PerRequest("alter", "topic", _field("name")),),
+    DescribeReplicasRequest: (_DESCRIBE_TOPICS_BY_ID,),
+    AlterConfigsRequest: (
+        PerRequest("alter-configs", "topic", _field("topic")),
+        PerRequest("alter-configs", "group", _field("group")),
+        PerRequest("alter-configs", "cluster", _without_owner),
+    ),
+    DescribeConfigsRequest: (
+        PerRequest("describe-configs", "topic", _field("topic")),
+        PerRequest("describe-configs", "group", _field("group")),
+        PerRequest("describe-configs", "cluster", _without_owner),
     ),
     # members of groups, and their offsets
-    groups.FindCoordinatorRequest: (
-        Need("describe", "group", _unless_transactions),
-        Need("describe", "transactional-id", _if_transactions),
+    FindCoordinatorRequest: (
+        PerRequest("describe", "group", _unless_transactions),
+        PerRequest("describe", "transactional-id", _if_transactions),
     ),
-    groups.JoinGroupRequest: (_READ_GROUP,),
-    groups.SyncGroupRequest: (_READ_GROUP,),
-    groups.HeartbeatRequest: (_READ_GROUP,),
-    groups.LeaveGroupRequest: (_READ_GROUP,),
-    groups.ConsumerGroupHeartbeatRequest: (_READ_GROUP, _SUBSCRIBE, InItsCode("describe", "topic")),
-    groups.ShareGroupHeartbeatRequest: (_READ_GROUP, _SUBSCRIBE),
-    groups.StreamsGroupHeartbeatRequest: (
+    JoinGroupRequest: (_READ_GROUP,),
+    SyncGroupRequest: (_READ_GROUP,),
+    HeartbeatRequest: (_READ_GROUP,),
+    LeaveGroupRequest: (_READ_GROUP,),
+    ConsumerGroupHeartbeatRequest: (_READ_GROUP, _SUBSCRIBE, CheckedByHandler("describe", "topic")),
+    ShareGroupHeartbeatRequest: (_READ_GROUP, _SUBSCRIBE),
+    StreamsGroupHeartbeatRequest: (
         _READ_GROUP,
-        Need("describe", "topic", _read_by_application),
-        Need("create", "topic", _made_by_application, or_cluster=True),
+        PerRequest("describe", "topic", _read_by_application),
+        PerRequest("create", "topic", _made_by_application, or_cluster=True),
     ),
-    groups.OffsetCommitRequest: (
+    OffsetCommitRequest: (
         _READ_GROUP,
         _READ_TOPICS,
-        Need("write", "transactional-id", _of_transaction),
+        PerRequest("write", "transactional-id", _of_transaction),
     ),
-    groups.OffsetFetchRequest: (_DESCRIBE_GROUP, _DESCRIBE_TOPICS, Shown("describe", "topic", "partitions", "topic")),
-    # administration of groups
-    groups.ListGroupsRequest: (Shown("describe", "group", "groups", "group_id", or_cluster=True),),
-    groups.DescribeGroupsRequest: (_DESCRIBE_GROUPS,),
-    groups.ConsumerGroupDescribeRequest: (_DESCRIBE_GROUPS,),
-    groups.ShareGroupDescribeRequest: (_DESCRIBE_GROUPS,),
-    groups.StreamsGroupDescribeRequest: (_DESCRIBE_GROUPS,),
-    groups.DeleteGroupsRequest: (Need("delete", "group", _field("group_ids")),),
-    groups.OffsetDeleteRequest: (_DELETE_GROUP, _READ_TOPICS),
-    groups.DescribeShareOffsetsRequest: (
+    OffsetFetchRequest: (
         _DESCRIBE_GROUP,
         _DESCRIBE_TOPICS,
-        Shown("describe", "topic", "partitions", "topic"),
+        Filtered("describe", "topic", "partitions", "topic"),
     ),
-    groups.AlterShareOffsetsRequest: (_READ_GROUP, _READ_TOPICS),
-    groups.DeleteShareOffsetsRequest: (_DELETE_GROUP, Need("read", "topic", _field("topics"))),
+    # administration of groups
+    ListGroupsRequest: (Filtered("describe", "group", "groups", "group_id", or_cluster=True),),
+    DescribeGroupsRequest: (_DESCRIBE_GROUPS,),
+    ConsumerGroupDescribeRequest: (_DESCRIBE_GROUPS,),
+    ShareGroupDescribeRequest: (_DESCRIBE_GROUPS,),
+    StreamsGroupDescribeRequest: (_DESCRIBE_GROUPS,),
+    DeleteGroupsRequest: (PerRequest("delete", "group", _field("group_ids")),),
+    OffsetDeleteRequest: (_DELETE_GROUP, _READ_TOPICS),
+    DescribeShareOffsetsRequest: (
+        _DESCRIBE_GROUP,
+        _DESCRIBE_TOPICS,
+        Filtered("describe", "topic", "partitions", "topic"),
+    ),
+    AlterShareOffsetsRequest: (_READ_GROUP, _READ_TOPICS),
+    DeleteShareOffsetsRequest: (_DELETE_GROUP, PerRequest("read", "topic", _field("topics"))),
     # queues
-    queues.OpenQueueRequest: (_READ_GROUP, Need("read", "topic", _field("topics"))),
+    queues.OpenQueueRequest: (_READ_GROUP, PerRequest("read", "topic", _field("topics"))),
     jobs.TakeJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.SettleJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.ReviveJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.DescribeJobsRequest: (_DESCRIBE_GROUP, _DESCRIBE_QUEUE),
-    jobs.StopWaitingRequest: (Nothing(),),  # only the worker that waits knows the random number in it
+    jobs.StopWaitingRequest: (NoPermission(),),  # only the worker that waits knows the random number in it
     # transactions
     transactions.InitTransactionsRequest: (_WRITE_TRANSACTION,),
     transactions.AddToTransactionRequest: (
         _WRITE_TRANSACTION,
-        Need("write", "topic", lambda request, image: {topic for topic, _ in request.partitions}),
+        PerRequest("write", "topic", lambda request, image: {topic for topic, _ in request.partitions}),
     ),
     transactions.EndTransactionRequest: (_WRITE_TRANSACTION,),
-    transactions.ListTransactionsRequest: (Shown("describe", "transactional-id", "transactions", "transactional_id"),),
-    hanging.ListHangingRequest: (Shown("read", "topic", "transactions", "topic"),),
+    transactions.ListTransactionsRequest: (
+        Filtered("describe", "transactional-id", "transactions", "transactional_id"),
+    ),
+    hanging.ListHangingRequest: (Filtered("read", "topic", "transactions", "topic"),),
     hanging.AbortHangingRequest: (_ALTER_CLUSTER,),
-    dry_runs.CheckPermissionRequest: (Nothing(),),  # but the permission that it names
+    dry_runs.CheckPermissionRequest: (NoPermission(),),  # but the permission that it names
     # the cluster
-    records.DescribeNodeRequest: (_DESCRIBE_CLUSTER,),
-    records.KafkaMetricsRequest: (_DESCRIBE_CLUSTER,),
-    records.HistoryRequest: (
-        Need("describe", "cluster", _of_node),
-        Need("describe", "topic", _of_topic),
+    DescribeNodeRequest: (_DESCRIBE_CLUSTER,),
+    KafkaMetricsRequest: (_DESCRIBE_CLUSTER,),
+    HistoryRequest: (
+        PerRequest("describe", "cluster", _of_node),
+        PerRequest("describe", "topic", _of_topic),
     ),
     clients.ListClientsRequest: (_DESCRIBE_CLUSTER,),
     clients.ClientMetricsRequest: (_DESCRIBE_CLUSTER,),
     replicas.DescribeLogDirsRequest: (_DESCRIBE_CLUSTER,),
     replicas.AlterReplicaLogDirsRequest: (_ALTER_CLUSTER,),
-    records.AlterPartitionReassignmentsRequest: (_ALTER_CLUSTER,),
-    records.ElectLeadersRequest: (_ALTER_CLUSTER,),
-    records.DrainBrokerRequest: (_ALTER_CLUSTER,),
-    records.SaveMetadataRequest: (_ALTER_CLUSTER,),
-    records.SetLevelRequest: (_ALTER_CLUSTER,),
-    records.RetireNodeRequest: (_ALTER_CLUSTER,),
+    AlterPartitionReassignmentsRequest: (_ALTER_CLUSTER,),
+    ElectLeadersRequest: (_ALTER_CLUSTER,),
+    DrainBrokerRequest: (_ALTER_CLUSTER,),
+    SaveMetadataRequest: (_ALTER_CLUSTER,),
+    SetLevelRequest: (_ALTER_CLUSTER,),
+    RetireNodeRequest: (_ALTER_CLUSTER,),
     # schemas
     schemas.SchemasRequest: (
-        Need("describe", "topic", _schemas_read),
-        Need("write", "topic", _registered),
-        Need("alter", "topic", _registry_altered),
+        PerRequest("describe", "topic", _schemas_read),
+        PerRequest("write", "topic", _registered),
+        PerRequest("alter", "topic", _registry_altered),
     ),
     # backups, which have all records and the keys that check passwords
-    **dict.fromkeys(get_args(BackupRequest), (Need("cluster-action", "cluster", _cluster),)),
+    **dict.fromkeys(get_args(BackupRequest), (PerRequest("cluster-action", "cluster", _cluster),)),
     # users
     users.ListUsersRequest: (_DESCRIBE_CLUSTER,),
     users.AlterUsersRequest: (_ALTER_CLUSTER,),
@@ -312,12 +360,12 @@ _ROWS: Mapping[type, Row] = {
     logins.ListTokensRequest: (_DESCRIBE_CLUSTER,),
     logins.AddTokenRequest: (_ALTER_CLUSTER,),
     logins.RemoveTokensRequest: (_ALTER_CLUSTER,),
-    quotas.AlterQuotasRequest: (Need("alter-configs", "cluster", _cluster),),
-    quotas.ListQuotasRequest: (Need("describe-configs", "cluster", _cluster),),
-    trial.ListRefusalsRequest: (_DESCRIBE_CLUSTER, Need("alter", "cluster", _if_forgotten)),
+    quotas.AlterQuotasRequest: (PerRequest("alter-configs", "cluster", _cluster),),
+    quotas.ListQuotasRequest: (PerRequest("describe-configs", "cluster", _cluster),),
+    trial.ListRefusalsRequest: (_DESCRIBE_CLUSTER, PerRequest("alter", "cluster", _if_forgotten)),
 }
 
-PERMISSIONS: Mapping[type, Row] = {
+PERMISSIONS: Mapping[type, SdkPermissions] = {
     **_ROWS,
     **{dry_run: _ROWS[dry_run.__base__] for dry_run in get_args(dry_runs.ValidateRequest)},
 }
@@ -325,7 +373,7 @@ PERMISSIONS: Mapping[type, Row] = {
 
 _CHANGES = frozenset(
     {
-        *(groups.OffsetCommitRequest, groups.LeaveGroupRequest, groups.AlterShareOffsetsRequest),
+        *(OffsetCommitRequest, LeaveGroupRequest, AlterShareOffsetsRequest),
         *(queues.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
         *(BackupMadeRequest, RestoreLogRequest, RestoreQueueRequest),
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),

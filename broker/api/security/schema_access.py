@@ -20,12 +20,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import SCHEMA_OWNERS_LEVEL
 from ottla.protocol.group_fields import SCHEMA_TOPIC
 from ottla.protocol.records import Response
 from ottla.protocol.schemas import (
     OWNERS,
-    Owner,
+    SchemaOwner,
     SchemasRequest,
     SchemasResponse,
     context_of,
@@ -37,13 +39,10 @@ from ottla.protocol.security.refusals import refusal_text
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.levels import level_to_use
 
-from ...replication.replica import Refused
 from ...security.caller import Caller
 from ..queues.new_queues import DEAD_LETTERS
 from .permissions import schema_topic
 
-LEVEL = 3
-"""From this level on, every node that leads the registry knows the request for owners."""
 REFERENCES_MAX = 1_000
 """Limit of the references that are looked up for one request, because the caller may not describe their subjects."""
 NO_SCHEMA = 40403
@@ -76,7 +75,7 @@ class SchemaAccess:
         self._reads_some: bool | None = None  # since the last wait; finding out takes a look at all ACL entries
 
     async def answer(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
-        """Answer a request. ``require`` applies the table of permissions. Raises Refused."""
+        """Answer a request. ``require`` applies the table of permissions. Raises ApiError."""
         path = split_path(request.path)[1]
         try:
             if request.method == "GET" and path[:2] in (("schemas", "ids"), ("schemas", "guids")) and len(path) > 2:
@@ -137,13 +136,13 @@ class SchemaAccess:
         """Raise Refused if the schema in the request refers to a version that the caller may not see."""
         if self._describes(SCHEMA_TOPIC):
             return
-        from ...schemas.refusals import Refusal
+        from ...schemas.refusals import RegistryError
         from ...schemas.requests import asked_in, given_in
 
         asked = asked_in(request)
         try:
             references = given_in(asked).references or ()
-        except Refusal:  # the registry refuses it for the same reason
+        except RegistryError:  # the registry refuses it for the same reason
             return
         context = context_of("".join(asked.path[2:3] if asked.path[:1] == ("compatibility",) else asked.path[1:2]))
         versions = {(in_context(context, each.subject), each.version) for each in references}
@@ -155,35 +154,37 @@ class SchemaAccess:
 
     # --- owners ------------------------------------------------------------------------------------------------------
 
-    async def _find(self, schema: SchemasRequest, fits: Callable[[Owner], bool]) -> tuple[list[Owner], bool]:
+    async def _find(
+        self, schema: SchemasRequest, fits: Callable[[SchemaOwner], bool]
+    ) -> tuple[list[SchemaOwner], bool]:
         """Return the owners of the schema that a request asks for, and whether one fits. Raises _Unavailable.
 
         Nodes cache owners. So before a refusal, the registry's leader is asked for the current ones.
         """
-        if level_to_use(self._image()) < LEVEL:
+        if level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
             owners = await self._direct_owners(schema)
             return owners, any(map(fits, owners))
         query = {name: value for name, value in schema.query.items() if name in ("subject", "deleted")}
         for asked in (query, {**query, "current": "true"}):
             found = await self._list(SchemasRequest("GET", (OWNERS, *schema.path), asked, b""))
-            owners = msgspec.convert(found, list[Owner])
+            owners = msgspec.convert(found, list[SchemaOwner])
             if any(map(fits, owners)):
                 return owners, True
         return owners, False
 
-    async def _direct_owners(self, schema: SchemasRequest) -> list[Owner]:
+    async def _direct_owners(self, schema: SchemasRequest) -> list[SchemaOwner]:
         """Return the subjects that have the schema, with the requests that earlier releases know."""
         context, path = split_path(schema.path)
         if path[0] == "subjects":
-            return [Owner(in_context(context, path[1]))]
+            return [SchemaOwner(in_context(context, path[1]))]
         context = context_of(in_context(context, schema.query.get("subject", "")))
         ids: Iterable[Any] = [{"context": context, "id": path[2]}]
         if path[1] == "guids":
             ids = await self._list(SchemasRequest("GET", (*path, "ids"), {}, b""))
-        owners: list[Owner] = []
+        owners: list[SchemaOwner] = []
         for each in ids:
             of_id = ("contexts", each["context"], "schemas", "ids", str(each["id"]), "subjects")
-            owners += map(Owner, await self._list(SchemasRequest("GET", of_id, {"deleted": "true"}, b"")))
+            owners += map(SchemaOwner, await self._list(SchemasRequest("GET", of_id, {"deleted": "true"}, b"")))
         return owners
 
     async def _list(self, request: SchemasRequest) -> list[Any]:
@@ -196,7 +197,7 @@ class SchemaAccess:
 
     # --- permissions -------------------------------------------------------------------------------------------------
 
-    def _may_use(self, owner: Owner) -> bool:
+    def _may_use(self, owner: SchemaOwner) -> bool:
         if (topic := self._topic_of(owner.subject)) is not None:
             dead_letters = DEAD_LETTERS + topic
             return self._describes(topic) or (dead_letters in self._image().topics and self._describes(dead_letters))
@@ -221,4 +222,4 @@ class SchemaAccess:
     def _require(self, topic: str) -> None:
         if not self._caller.is_permitted("describe", "topic", topic):
             why = refusal_text(self._caller.principal, "describe", "topic", topic)
-            raise Refused(ErrorCode.TOPIC_AUTHORIZATION_FAILED, why)
+            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, why)

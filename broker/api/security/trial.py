@@ -6,7 +6,7 @@ from ottla.protocol.security.trial import ListRefusalsResponse, Refusal
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 
 from ...security.authorizer import Authorizer
-from ...security.trial import LOG_IN, Lack, Source, Trial
+from ...security.trial import LOG_IN, MissingPermission, Trial, TrialClient
 
 
 def list_refusals(trial: Trial, authorizer: Authorizer) -> ListRefusalsResponse:
@@ -19,7 +19,7 @@ def list_refusals(trial: Trial, authorizer: Authorizer) -> ListRefusalsResponse:
     return ListRefusalsResponse(tuple(sorted(found)), trial.left_out)
 
 
-def _is_allowed(authorizer: Authorizer, source: Source, lack: Lack, roles: frozenset[str]) -> bool:
+def _is_allowed(authorizer: Authorizer, source: TrialClient, lack: MissingPermission, roles: frozenset[str]) -> bool:
     operation: Any = lack.operation
     resource_type: Any = lack.resource_type
     if operation == LOG_IN:

@@ -2,8 +2,9 @@
 
 import msgspec
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ConfigsAltered
 from ottla.protocol.security.users import (
     AlterUsersRequest,
     ListUsersRequest,
@@ -18,18 +19,23 @@ from ottla.raft.metadata.results import UsersAltered as QuorumUsersAltered
 from ottla.raft.metadata.security.commands import AlterUsers, RemoveUser, UserChange
 from ottla.raft.metadata.security.state import Credential, Security, User
 
-from ...replication.replica import Refused
-from ..quorum_door import QuorumDoor
+from ..quorum_door import ControllerClient
 
 
-async def alter_users(door: QuorumDoor, request: AlterUsersRequest, password_length_min: int) -> UsersAltered:
-    """Add or change users. Raises Refused if a password is too short, or the quorum cannot decide."""
+async def alter_users(door: ControllerClient, request: AlterUsersRequest, password_length_min: int) -> UsersAltered:
+    """Add or change users. Raises ApiError if a password is too short, or the quorum cannot decide."""
     for change in request.changes:
         if change.password_length is not None and change.password_length < password_length_min:
             why = f"a new password needs at least {password_length_min} characters (password.length.min)"
-            raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, why)
+            raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, why)
     changes = tuple(
-        UserChange(change.name, change.known, change.is_super, tuple(map(_stored, change.credentials)), change.without)
+        UserChange(
+            change.name,
+            change.known,
+            change.is_super,
+            tuple(map(_stored_credential, change.credentials)),
+            change.without,
+        )
         for change in request.changes
     )
     result, index = await door.decide(AlterUsers(changes), request.change_id)
@@ -38,16 +44,16 @@ async def alter_users(door: QuorumDoor, request: AlterUsersRequest, password_len
     return UsersAltered(index, tuple(failed))
 
 
-def _stored(credential: ScramCredential) -> Credential:
-    """Return the credential as the quorum stores it. Raises Refused, without the value that is wrong."""
+def _stored_credential(credential: ScramCredential) -> Credential:
+    """Return the credential as the quorum stores it. Raises ApiError, without the value that is wrong."""
     try:
         return msgspec.convert(msgspec.structs.asdict(credential), Credential)
     except msgspec.ValidationError as error:
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the credential is not valid: {error}") from None
+        raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the credential is not valid: {error}") from None
 
 
-async def remove_user(door: QuorumDoor, request: RemoveUserRequest) -> ConfigsAltered:
-    """Remove a user. Raises Refused: RESOURCE_NOT_FOUND ..."""
+async def remove_user(door: ControllerClient, request: RemoveUserRequest) -> ConfigsAltered:
+    """Remove a user. Raises ApiError: RESOURCE_NOT_FOUND ..."""
     _, index = await door.decide(RemoveUser(request.name), request.change_id)
     return ConfigsAltered(index)
 

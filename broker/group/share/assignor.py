@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from ottla.log.model import TopicId, TopicIdPartition
 
-from ..assignors import Subscriptions, Target, all_partitions, uniform
-from ..records import Partitions
+from ..assignors import Subscriptions, TargetAssignment, all_partitions, uniform
+from ..records import AssignedPartitions
 
 NAME = "simple"
 """The name that Kafka's tools show."""
@@ -15,7 +15,9 @@ ALL_MAX = 2_000
 """Up to this sum of all members' partitions, each member gets all partitions of its topics."""
 
 
-def assign(subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, Partitions]) -> Target:
+def assign(
+    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
+) -> TargetAssignment:
     """Return the partitions of each member.
 
     In a small group all members work on all partitions, so that nobody's long job holds others up. In a large one, each
@@ -30,7 +32,10 @@ def assign(subscriptions: Subscriptions, counts: Mapping[TopicId, int], current:
 
 
 def _share(
-    target: Target, subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, Partitions]
+    target: TargetAssignment,
+    subscriptions: Subscriptions,
+    counts: Mapping[TopicId, int],
+    current: Mapping[str, AssignedPartitions],
 ) -> None:
     """Give each member without a partition the one of its topics that has the fewest members.
 

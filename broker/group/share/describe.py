@@ -4,7 +4,7 @@ from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.share_groups import DescribedShareGroup, DescribedShareMember, SharedPartitions
 
-from ..records import Partitions, by_topic
+from ..records import AssignedPartitions, by_topic
 from .assignor import NAME
 from .state import ShareGroupState
 
@@ -39,7 +39,7 @@ def describe(group: ShareGroupState) -> DescribedShareGroup:
     )
 
 
-def _named(group: ShareGroupState, partitions: Partitions) -> tuple[SharedPartitions, ...]:
+def _named(group: ShareGroupState, partitions: AssignedPartitions) -> tuple[SharedPartitions, ...]:
     """Return partitions by topic. Those of deleted topics are left out, because they have no name any more."""
     names: dict[TopicId, str] = {topic_id: topic.name for topic_id, topic in group.progress.items()}
     return tuple(

@@ -4,23 +4,24 @@ Decisions return records, and only replaying these changes the group. Several me
 nobody has to give one up before another one gets it.
 """
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import JOIN_EPOCH, LEAVE_EPOCH
+from ottla.protocol.group_fields import JOIN_EPOCH, LEAVE_EPOCH
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 
 from ..consumer_group import as_topics
 from ..consumer_target import look_up
-from ..outcome import FindTopic, GroupLimits, GroupRefused
+from ..outcome import FindTopic, GroupLimits
 from ..records import TargetMemberValue, TargetValue
 from .assignor import assign
 from .membership import admit, note_member
 from .progress import begin
 from .records import CURRENT, GROUP, TARGET, TARGET_MEMBER, ShareCurrentValue, ShareGroupValue
-from .state import Decision
+from .state import ShareGroupDecision
 
 
 def check_request(request: ShareGroupHeartbeatRequest) -> None:
-    """Raise GroupRefused, INVALID_REQUEST, if a member cannot say this."""
+    """Raise ApiError, INVALID_REQUEST, if a member cannot say this."""
     problem = None
     if not request.member_id:
         problem = "the member id is empty"
@@ -33,11 +34,11 @@ def check_request(request: ShareGroupHeartbeatRequest) -> None:
     elif request.member_epoch == JOIN_EPOCH and not request.subscribed_topic_names:
         problem = "a member that joins must subscribe to topics"
     if problem is not None:
-        raise GroupRefused(ErrorCode.INVALID_REQUEST, problem)
+        raise ApiError(ErrorCode.INVALID_REQUEST, problem)
 
 
 def heartbeat(
-    decision: Decision,
+    decision: ShareGroupDecision,
     request: ShareGroupHeartbeatRequest,
     find_topic: FindTopic,
     limits: GroupLimits,
@@ -45,7 +46,7 @@ def heartbeat(
     *,
     topics_changed: bool,
 ) -> ShareGroupHeartbeatResponse:
-    """Decide on the heartbeat of a new or present member. Raises GroupRefused.
+    """Decide on the heartbeat of a new or present member. Raises ApiError.
 
     ``topics_changed`` is true if topics may have changed since the last heartbeat.
     """
@@ -76,11 +77,11 @@ def heartbeat(
     )
 
 
-def _names_read(decision: Decision) -> list[str]:
+def _names_read(decision: ShareGroupDecision) -> list[str]:
     return sorted({name for member in decision.group.members.values() for name in member.said.topics})
 
 
-def _retarget(decision: Decision, find_topic: FindTopic, *, changed: bool) -> None:
+def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: bool) -> None:
     """Start a new group epoch if members or topics have changed, and compute its target assignment."""
     names = set(_names_read(decision))
     counts, metadata_hash = look_up(names, find_topic)

@@ -1,28 +1,26 @@
 """Decides on the requests that show, change and remove how far a share group is. No I/O."""
 
-from ottla.log.model import Offset, TopicId
+from ottla.log.model import Offset, TopicId, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,
     DeleteShareOffsetsRequest,
     DeleteShareOffsetsResponse,
     DescribeShareOffsetsRequest,
+    ShareOffset,
+    ShareTopicDeleted,
 )
-from ottla.protocol.share_groups import ShareOffset, ShareTopicDeleted
 
-from ...queue.share_states import Start
+from ...queue.share_states import ShareStartPosition
 from ..outcome import FindTopic, GroupLimits
 from .progress import begin, remove, seek
-from .state import Decision, ShareGroupState
-
-Place = tuple[str, int]
-"""A topic and a partition number."""
+from .state import ShareGroupDecision, ShareGroupState
 
 
 def places(
     group: ShareGroupState, request: DescribeShareOffsetsRequest, find_topic: FindTopic
-) -> dict[Place, TopicId | None]:
+) -> dict[TopicPartitionKey, TopicId | None]:
     """Return the partitions that a request asks about, and their topics' ids. None: there is no such partition."""
     if request.partitions is None:
         return {
@@ -30,7 +28,7 @@ def places(
             for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
             for number in sorted(topic.made)
         }
-    found: dict[Place, TopicId | None] = {}
+    found: dict[TopicPartitionKey, TopicId | None] = {}
     for each in request.partitions:
         topic_id, count = find_topic(each.topic) or (None, 0)
         found[each.topic, each.partition] = topic_id if each.partition < count else None
@@ -38,14 +36,18 @@ def places(
 
 
 def alter(
-    decision: Decision, request: AlterShareOffsetsRequest, find_topic: FindTopic, limits: GroupLimits, now_ms: int
+    decision: ShareGroupDecision,
+    request: AlterShareOffsetsRequest,
+    find_topic: FindTopic,
+    limits: GroupLimits,
+    now_ms: int,
 ) -> AlterShareOffsetsResponse:
     """Let the group begin anew where the request says.
 
     In a topic that is new for the group, the other partitions begin where the group is set to begin.
     """
     results: list[ShareOffset] = []
-    starts: dict[TopicId, dict[int, Start]] = {}
+    starts: dict[TopicId, dict[int, ShareStartPosition]] = {}
     for each in request.partitions:
         topic_id, count = find_topic(each.topic) or (None, 0)
         error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -61,7 +63,9 @@ def alter(
     return AlterShareOffsetsResponse(ErrorCode.NONE, tuple(results))
 
 
-def delete(decision: Decision, request: DeleteShareOffsetsRequest, find_topic: FindTopic) -> DeleteShareOffsetsResponse:
+def delete(
+    decision: ShareGroupDecision, request: DeleteShareOffsetsRequest, find_topic: FindTopic
+) -> DeleteShareOffsetsResponse:
     """Remove the group's progress in the topics of the request."""
     results, gone = [], set()
     for name in request.topics:

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.protocol.share_starts import duration_ms
 
-from ...queue.share_states import Since, Start
+from ...queue.share_states import ShareStartPosition, SinceTimestamp
 from ..outcome import FindTopic
 from ..records import GroupRecord
 from .records import GROUP, PROGRESS, ProgressValue, ShareGroupValue, TopicProgress
-from .state import Decision, ShareGroupState
+from .state import ShareGroupDecision, ShareGroupState
 
 _EPOCHS = 2**30
 
@@ -30,14 +30,14 @@ def first_epoch(now_ms: int) -> int:
     return 1 + now_ms % _EPOCHS
 
 
-def begin(decision: Decision, names: Iterable[str], find_topic: FindTopic, start: str, now_ms: int) -> None:
+def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTopic, start: str, now_ms: int) -> None:
     """Note the partitions of these topics in which the group has no progress yet.
 
     It begins where ``start`` says (see ``share_starts``), and in partitions that were added to a known topic at their
     first record. Topics that do not exist, and those whose progress is still being removed, are left out.
     """
     ago_ms = duration_ms(start)
-    first: Start = start if ago_ms is None else Since(max(0, now_ms - ago_ms))
+    first: ShareStartPosition = start if ago_ms is None else SinceTimestamp(max(0, now_ms - ago_ms))
     changed: dict[TopicId, TopicProgress] = {}
     for name in names:
         topic_id, count = find_topic(name) or (None, 0)
@@ -52,14 +52,14 @@ def begin(decision: Decision, names: Iterable[str], find_topic: FindTopic, start
     _write(decision, changed)
 
 
-def seek(decision: Decision, topic_id: TopicId, starts: Mapping[int, Start]) -> None:
+def seek(decision: ShareGroupDecision, topic_id: TopicId, starts: Mapping[int, ShareStartPosition]) -> None:
     """Note that partitions of a topic with progress begin anew."""
     topic = decision.group.progress[topic_id]
     epochs = tuple(epoch + (number in starts) for number, epoch in enumerate(topic.state_epochs))
     _write(decision, {topic_id: replace(topic, state_epochs=epochs, making={**topic.making, **starts})})
 
 
-def remove(decision: Decision, topic_ids: Iterable[TopicId]) -> None:
+def remove(decision: ShareGroupDecision, topic_ids: Iterable[TopicId]) -> None:
     """Note that the progress in some topics must be removed."""
     progress = decision.group.progress
     _write(decision, {each: replace(progress[each], making={}, deleting=True) for each in topic_ids})
@@ -67,7 +67,7 @@ def remove(decision: Decision, topic_ids: Iterable[TopicId]) -> None:
 
 def expired(group: ShareGroupState, find_topic: FindTopic) -> list[GroupRecord]:
     """Note that the progress in topics that do not exist any more must be removed."""
-    decision = Decision(group)
+    decision = ShareGroupDecision(group)
     remove(
         decision,
         [
@@ -79,7 +79,7 @@ def expired(group: ShareGroupState, find_topic: FindTopic) -> list[GroupRecord]:
     return decision.records
 
 
-def _write(decision: Decision, changed: Mapping[TopicId, TopicProgress | None]) -> None:
+def _write(decision: ShareGroupDecision, changed: Mapping[TopicId, TopicProgress | None]) -> None:
     if changed:
         topics = {**decision.group.progress, **changed}
         decision.write_group(PROGRESS, ProgressValue({each: topic for each, topic in topics.items() if topic}))
@@ -88,45 +88,47 @@ def _write(decision: Decision, changed: Mapping[TopicId, TopicProgress | None]) 
 # --- what the upkeep does --------------------------------------------------------------------------------------------
 
 
-class Making(NamedTuple):
+class StateInitialization(NamedTuple):
     """Progress that must be made."""
 
     partition: TopicIdPartition
     state_epoch: int
-    start: Start
+    start: ShareStartPosition
 
 
-class Removal(NamedTuple):
+class StateDeletion(NamedTuple):
     """Progress that must be removed."""
 
     partition: TopicIdPartition
     state_epoch: int
 
 
-class Work(NamedTuple):
+class StateChanges(NamedTuple):
     """The stored progress that must be made and removed, or that has been."""
 
-    make: tuple[Making, ...] = ()
-    remove: tuple[Removal, ...] = ()
+    make: tuple[StateInitialization, ...] = ()
+    remove: tuple[StateDeletion, ...] = ()
 
-    def first(self, count: int) -> "Work":
+    def first(self, count: int) -> "StateChanges":
         """Return a part of the work."""
-        return Work(self.make[:count], self.remove[:count])
+        return StateChanges(self.make[:count], self.remove[:count])
 
 
-def work_of(group: ShareGroupState) -> Work:
+def work_of(group: ShareGroupState) -> StateChanges:
     """Return what is left to be done for a group."""
-    make: list[Making] = []
-    remove: list[Removal] = []
+    make: list[StateInitialization] = []
+    remove: list[StateDeletion] = []
     for topic_id, topic in sorted(group.progress.items()):
         for number, start in sorted(topic.making.items()):
-            make.append(Making(TopicIdPartition(topic_id, number), topic.state_epochs[number], start))
+            make.append(StateInitialization(TopicIdPartition(topic_id, number), topic.state_epochs[number], start))
         if topic.deleting:
-            remove += [Removal(TopicIdPartition(topic_id, n), epoch) for n, epoch in enumerate(topic.state_epochs)]
-    return Work(tuple(make), tuple(remove))
+            remove += [
+                StateDeletion(TopicIdPartition(topic_id, n), epoch) for n, epoch in enumerate(topic.state_epochs)
+            ]
+    return StateChanges(tuple(make), tuple(remove))
 
 
-def note_done(decision: Decision, done: Work) -> None:
+def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
     """Note what was done, unless newer decisions have changed it since.
 
     Members get the new partitions with the next epoch.

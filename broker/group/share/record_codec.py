@@ -16,8 +16,20 @@ from typing import TypeVar
 
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 
-from ...coordinator.record_wire import NO_TAGS, BadRecord, Reader, compact, compact_array, i8, i16, i32, i64, tags, uuid
-from ...queue.share_states import Since, Start
+from ...coordinator.record_wire import (
+    NO_TAGS,
+    BadCoordinatorRecord,
+    RecordCursor,
+    compact,
+    compact_array,
+    i8,
+    i16,
+    i32,
+    i64,
+    tags,
+    uuid,
+)
+from ...queue.share_states import ShareStartPosition, SinceTimestamp
 from .records import (
     CURRENT,
     GROUP,
@@ -84,8 +96,8 @@ def _numbers(topic: TopicProgress, numbers: Sequence[int], more: dict[int, bytes
     return compact_array(numbers, i32) + tags({_EPOCHS: compact_array(epochs, i32), **more})
 
 
-def _encode_start(start: Start) -> int:
-    if isinstance(start, Since):
+def _encode_start(start: ShareStartPosition) -> int:
+    if isinstance(start, SinceTimestamp):
         return _TIMES - start.timestamp_ms
     return _NAMED_STARTS[start] if isinstance(start, str) else start
 
@@ -93,18 +105,18 @@ def _encode_start(start: Start) -> int:
 # --- decoding --------------------------------------------------------------------------------------------------------
 
 
-def _read_member(reader: Reader) -> ShareMemberValue:
+def _read_member(reader: RecordCursor) -> ShareMemberValue:
     reader.i16()
     rack_id, client_id, client_host = reader.nullable_compact(), reader.compact(), reader.compact()
     return ShareMemberValue(rack_id, client_id, client_host, tuple(reader.compact_array(reader.compact)))
 
 
-def _read_group(reader: Reader) -> ShareGroupValue:
+def _read_group(reader: RecordCursor) -> ShareGroupValue:
     reader.i16()
     return ShareGroupValue(reader.i32(), reader.i64())
 
 
-def _read_current(reader: Reader) -> ShareCurrentValue:
+def _read_current(reader: RecordCursor) -> ShareCurrentValue:
     reader.i16()
     epoch, previous, _ = reader.i32(), reader.i32(), reader.i8()
 
@@ -117,19 +129,19 @@ def _read_current(reader: Reader) -> ShareCurrentValue:
     return ShareCurrentValue(epoch, previous, assigned)
 
 
-def _read_progress(reader: Reader) -> ProgressValue:
+def _read_progress(reader: RecordCursor) -> ProgressValue:
     reader.i16()
     names: dict[TopicId, str] = {}
     epochs: dict[TopicId, dict[int, int]] = {}
-    making: dict[TopicId, dict[int, Start]] = {}
+    making: dict[TopicId, dict[int, ShareStartPosition]] = {}
 
     def partitions(*, made: bool) -> None:
         topic_id = reader.uuid()
         names[topic_id] = reader.compact()
         numbers, more = reader.compact_array(reader.i32), reader.tags()
-        epochs.setdefault(topic_id, {}).update(_pairs(numbers, _tagged(more, _EPOCHS, Reader.i32)))
+        epochs.setdefault(topic_id, {}).update(_pairs(numbers, _tagged(more, _EPOCHS, RecordCursor.i32)))
         if not made:
-            starts = map(_read_start, _tagged(more, _STARTS, Reader.i64))
+            starts = map(_read_start, _tagged(more, _STARTS, RecordCursor.i64))
             making[topic_id] = dict(_pairs(numbers, list(starts)))
 
     reader.compact_array(lambda: partitions(made=False))
@@ -141,36 +153,36 @@ def _read_progress(reader: Reader) -> ProgressValue:
 
     def deleted() -> None:
         topic_id, name = reader.uuid(), reader.compact()
-        topics[topic_id] = TopicProgress(name, tuple(_tagged(reader.tags(), _EPOCHS, Reader.i32)), deleting=True)
+        topics[topic_id] = TopicProgress(name, tuple(_tagged(reader.tags(), _EPOCHS, RecordCursor.i32)), deleting=True)
 
     reader.compact_array(deleted)
     return ProgressValue(topics)
 
 
-def _tagged(more: dict[int, bytes], tag: int, read: Callable[[Reader], int]) -> list[int]:
-    reader = Reader(more.get(tag, b"\1"))
+def _tagged(more: dict[int, bytes], tag: int, read: Callable[[RecordCursor], int]) -> list[int]:
+    reader = RecordCursor(more.get(tag, b"\1"))
     return reader.compact_array(lambda: read(reader))
 
 
 def _pairs(numbers: list[int], values: list[T]) -> list[tuple[int, T]]:
     if len(numbers) != len(values):
-        raise BadRecord(f"there are {len(numbers)} partitions, but {len(values)} values for them")
+        raise BadCoordinatorRecord(f"there are {len(numbers)} partitions, but {len(values)} values for them")
     return list(zip(numbers, values, strict=True))
 
 
 def _by_number(epochs: dict[int, int]) -> tuple[int, ...]:
     if sorted(epochs) != list(range(len(epochs))):
-        raise BadRecord(f"there is no progress in some of the first {max(epochs) + 1} partitions")
+        raise BadCoordinatorRecord(f"there is no progress in some of the first {max(epochs) + 1} partitions")
     return tuple(epochs[number] for number in range(len(epochs)))
 
 
-def _read_start(number: int) -> Start:
+def _read_start(number: int) -> ShareStartPosition:
     if number >= 0:
         return Offset(number)
-    return Since(_TIMES - number) if number <= _TIMES else _STARTS_NAMED[number]
+    return SinceTimestamp(_TIMES - number) if number <= _TIMES else _STARTS_NAMED[number]
 
 
-READERS: dict[int, Callable[[Reader], ShareValue]] = {
+READERS: dict[int, Callable[[RecordCursor], ShareValue]] = {
     MEMBER: _read_member,
     GROUP: _read_group,
     CURRENT: _read_current,

@@ -8,7 +8,7 @@ import msgspec
 
 from ottla.log.model import TopicId, TopicIdPartition
 
-from ...queue.share_states import Start
+from ...queue.share_states import ShareStartPosition
 
 MEMBER, GROUP, TARGET, TARGET_MEMBER, CURRENT, PROGRESS = 10, 11, 12, 13, 14, 15
 """Versions of keys, which are the types of records. The values of TARGET and TARGET_MEMBER are those of a consumer
@@ -51,7 +51,7 @@ class TopicProgress(msgspec.Struct, frozen=True):
 
     name: str
     state_epochs: tuple[int, ...] = ()
-    making: Mapping[int, Start] = MappingProxyType({})
+    making: Mapping[int, ShareStartPosition] = MappingProxyType({})
     deleting: bool = False
 
     @property

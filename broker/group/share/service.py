@@ -8,47 +8,45 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from ottla.log.model import TopicId
+from ottla.broker.errors import ApiError
+from ottla.log.model import TopicId, TopicPartitionKey
+from ottla.protocol.committed_offsets import OffsetDeleteRequest, OffsetDeleteResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    LEAVE_EPOCH,
+from ottla.protocol.features import SHARE_GROUPS_LEVEL
+from ottla.protocol.group_fields import LEAVE_EPOCH
+from ottla.protocol.groups import GroupResponse
+from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,
     DeleteShareOffsetsRequest,
     DeleteShareOffsetsResponse,
     DescribeShareOffsetsRequest,
     DescribeShareOffsetsResponse,
-    GroupResponse,
-    OffsetDeleteRequest,
-    OffsetDeleteResponse,
-    OpenQueueRequest,
-    OpenQueueResponse,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
+    ShareOffset,
 )
-from ottla.protocol.share_groups import ShareOffset
 
 from ...queue.share_states import SharePartitionKey
-from ...replication.replica import Refused
 from ..coordinator import GroupCoordinator
-from ..hosted import HostedShard
-from ..outcome import GroupRefused, Outcome
+from ..hosted import GroupCoordinatorContext
+from ..outcome import GroupResult
 from ..refusals import OneGroupRequest, ShareRequest, refusal
 from .heartbeat import check_request
-from .offsets import Place, places
+from .offsets import places
 from .protocol import NOT_SETTLED
 
 ResponseT = TypeVar(
     "ResponseT", OpenQueueResponse, OffsetDeleteResponse, AlterShareOffsetsResponse, DeleteShareOffsetsResponse
 )
 
-LEVEL = 2
-"""The cluster's level from which on it has share groups."""
+
 JOIN_S = 2.0
 """How long a heartbeat waits for the group's progress. The next heartbeat gets the partitions in any case."""
 SETTLE_S = 10.0
 """How long a request waits for the group's progress. The work continues after that."""
-Decide = Callable[[HostedShard, Any], Outcome]
+DecideShareRequest = Callable[[GroupCoordinatorContext, Any], GroupResult]
 """Decides on a request with a shard, for a waiter."""
 
 
@@ -56,7 +54,7 @@ class ShareService:
     """Answers requests about share groups.
 
     ``level`` returns the cluster's level, and ``confirm`` waits until this node has the newest metadata and is still
-    the coordinator. It raises GroupRefused if it cannot.
+    the coordinator. It raises ApiError if it cannot.
     """
 
     def __init__(
@@ -80,13 +78,14 @@ class ShareService:
                     return await self._describe_offsets(request)
                 case _:
                     return await self._change_offsets(request)
-        except GroupRefused as refused:
+        except ApiError as refused:
             return refusal(request, refused.error, str(refused))
 
     def _check(self) -> None:
-        if self._level() < LEVEL:
-            raise GroupRefused(
-                ErrorCode.UNSUPPORTED_VERSION, f"share groups need a cluster of level {LEVEL}: ottla upgrade finalize"
+        if self._level() < SHARE_GROUPS_LEVEL:
+            raise ApiError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"share groups need a cluster of level {SHARE_GROUPS_LEVEL}: ottla upgrade finalize",
             )
 
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
@@ -110,7 +109,7 @@ class ShareService:
         return response if later.error is not ErrorCode.NONE else later
 
     async def _open(self, request: OpenQueueRequest) -> GroupResponse:
-        def decide(shard: HostedShard, waiter: Any) -> Outcome:
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
             return shard.state.share.open_queue(request, waiter, self._coordinator.clock.now_ms())
 
         response = await self._settled(request, decide, OpenQueueResponse)
@@ -120,9 +119,9 @@ class ShareService:
         return response
 
     async def delete(self, group_id: str) -> ErrorCode:
-        """Delete a group and its progress, and return the error. Raises GroupRefused."""
+        """Delete a group and its progress, and return the error. Raises ApiError."""
 
-        def decide(shard: HostedShard, waiter: Any) -> Outcome:
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
             return shard.state.share.delete(group_id, waiter)
 
         return (await self._settled(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)).error
@@ -130,7 +129,7 @@ class ShareService:
     # --- offsets -----------------------------------------------------------------------------------------------------
 
     async def _change_offsets(self, request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest) -> GroupResponse:
-        def decide(shard: HostedShard, waiter: Any) -> Outcome:
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
             return shard.state.share.change_offsets(request, waiter, self._coordinator.clock.now_ms())
 
         response: GroupResponse
@@ -150,18 +149,18 @@ class ShareService:
         found = [self._describe_offset(group.group_id, place, topic_id) for place, topic_id in wanted.items()]
         return DescribeShareOffsetsResponse(ErrorCode.NONE, tuple(await asyncio.gather(*found)))
 
-    async def _describe_offset(self, group_id: str, place: Place, topic_id: TopicId | None) -> ShareOffset:
+    async def _describe_offset(self, group_id: str, place: TopicPartitionKey, topic_id: TopicId | None) -> ShareOffset:
         if topic_id is None:
             return ShareOffset(*place, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         key = SharePartitionKey(group_id, topic_id, place[1])
         try:
             found = await self._upkeep.states.summary(key)
-        except Refused as refused:
+        except ApiError as refused:
             return ShareOffset(*place, refused.error, message=str(refused))
         if found is None:
             return ShareOffset(*place, ErrorCode.NONE)
         end = None
-        with contextlib.suppress(Refused):
+        with contextlib.suppress(ApiError):
             end = await self._upkeep.states.end(key)
         lag = None if end is None else max(0, end - found.start - found.finished)
         return ShareOffset(
@@ -170,7 +169,9 @@ class ShareService:
 
     # --- progress ----------------------------------------------------------------------------------------------------
 
-    async def _settled(self, request: OneGroupRequest, decide: Decide, answer: type[ResponseT]) -> ResponseT:
+    async def _settled(
+        self, request: OneGroupRequest, decide: DecideShareRequest, answer: type[ResponseT]
+    ) -> ResponseT:
         """Decide on a request again and again until the group's progress is as it must be, or the time is over."""
         clock = self._coordinator.clock
         until_s = clock.monotonic() + SETTLE_S

@@ -4,8 +4,8 @@ import msgspec
 
 from ottla.log.model import TopicId
 
-from ..outcome import Draft
-from ..records import GroupKey, GroupRecord, MemberKey, Partitions, TargetMemberValue, TargetValue
+from ..outcome import DecisionBuilder
+from ..records import AssignedPartitions, GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
 from .records import (
     CURRENT,
     GROUP,
@@ -46,7 +46,7 @@ class ShareGroupState:
         self.metadata_hash = 0
         self.members: dict[str, ShareMember] = {}
         self.target_epoch = 0
-        self.target: dict[str, Partitions] = {}
+        self.target: dict[str, AssignedPartitions] = {}
         self.progress: dict[TopicId, TopicProgress] = {}
         self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
 
@@ -106,7 +106,7 @@ class ShareGroupState:
         return all(topic.settled for topic in self.progress.values())
 
 
-class Decision(Draft[ShareGroupState]):
+class ShareGroupDecision(DecisionBuilder[ShareGroupState]):
     """The records of a decision about a share group."""
 
     def __init__(self, group: ShareGroupState) -> None:

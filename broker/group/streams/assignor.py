@@ -6,9 +6,9 @@ process, the members get equally many. A standby task goes to a process that doe
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from .tasks import NO_TASKS, TaskId, Tasks
+from .tasks import NO_TASKS, TaskId, TasksByRole
 
-Assigned = dict[str, Tasks]
+Assigned = dict[str, TasksByRole]
 
 
 def assign(
@@ -16,7 +16,7 @@ def assign(
     counts: Mapping[str, int],
     stateful: Collection[str],
     standbys: int,
-    current: Mapping[str, Tasks],
+    current: Mapping[str, TasksByRole],
 ) -> Assigned:
     """Return the tasks of each member.
 
@@ -40,14 +40,14 @@ def assign(
         equal = dict.fromkeys(there, 1)
         mine = _share(active[process], equal, {task: before.members(task) for task in active[process]})
         copies = _share(standby[process], equal, {task: before.members(task) for task in standby[process]}, mine)
-        assigned |= {member: Tasks(frozenset(mine[member]), frozenset(copies[member])) for member in there}
+        assigned |= {member: TasksByRole(frozenset(mine[member]), frozenset(copies[member])) for member in there}
     return assigned
 
 
 class _Before:
     """The former owners of a task: first the member with the active one, then those with copies of its state."""
 
-    def __init__(self, processes: Mapping[str, str], current: Mapping[str, Tasks]) -> None:
+    def __init__(self, processes: Mapping[str, str], current: Mapping[str, TasksByRole]) -> None:
         self._processes = processes
         self._members: dict[TaskId, list[str]] = {}
         had = [(member, current.get(member, NO_TASKS)) for member in sorted(processes)]

@@ -17,10 +17,10 @@ from ottla.protocol.streams_groups import (
 )
 
 from ..outcome import FindTopic
-from .plan import Plan
+from .plan import ConfiguredTopology
 from .records import STABLE
 from .state import StreamsGroupState, StreamsMember
-from .tasks import TaskId, Tasks, as_ids, by_subtopology
+from .tasks import TaskId, TasksByRole, as_ids, by_subtopology
 
 
 def state_of(group: StreamsGroupState) -> str:
@@ -38,7 +38,7 @@ def state_of(group: StreamsGroupState) -> str:
     return "Stable" if settled else "Reconciling"
 
 
-def describe(group: StreamsGroupState, plan: Plan | None, find_topic: FindTopic) -> DescribedStreamsGroup:
+def describe(group: StreamsGroupState, plan: ConfiguredTopology | None, find_topic: FindTopic) -> DescribedStreamsGroup:
     """Return the group's full description. ``plan`` is that of its topology."""
     topology = group.topology if plan is None or plan.problem is not None else plan.topology
     return DescribedStreamsGroup(
@@ -74,7 +74,7 @@ def _member(
     )
 
 
-def _assignment(tasks: Tasks) -> StreamsAssignment:
+def _assignment(tasks: TasksByRole) -> StreamsAssignment:
     return StreamsAssignment(as_ids(tasks.active), as_ids(tasks.standby), as_ids(tasks.warmup))
 
 
@@ -95,10 +95,10 @@ def endpoints_of(group: StreamsGroupState, find_topic: FindTopic) -> tuple[int, 
 
     The number is computed from the content, so that it is the same after a change of the coordinator.
     """
-    tasks: dict[tuple[str, int], Tasks] = {}
+    tasks: dict[tuple[str, int], TasksByRole] = {}
     for member in group.members.values():
         if member.said.endpoint is not None:
-            before = tasks.get(member.said.endpoint, Tasks())
+            before = tasks.get(member.said.endpoint, TasksByRole())
             tasks[member.said.endpoint] = before | member.current.assigned
     if not tasks or group.topology is None:
         return 0, ()

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.streams_groups import (
     ASSIGNMENT_DELAYED,
@@ -20,11 +21,11 @@ from ottla.protocol.streams_groups import (
     Topology,
 )
 
-from ..outcome import GroupLimits, GroupRefused
+from ..outcome import GroupLimits
 from ..records import GroupRecord, TargetValue
 from .assignor import assign
-from .membership import Decision, admit, note_member
-from .plan import Plan
+from .membership import StreamsGroupDecision, admit, note_member
+from .plan import ConfiguredTopology
 from .reconcile import reconcile
 from .records import (
     CURRENT,
@@ -37,27 +38,27 @@ from .records import (
     TopologyValue,
 )
 from .state import StreamsGroupState
-from .tasks import NO_TASKS, Tasks, as_ids, tasks_of
+from .tasks import NO_TASKS, TasksByRole, as_ids, tasks_of
 
 FIRST_EPOCH = 2
 """Members that wait for the first assignment have epoch 1."""
-MakePlan = Callable[[Topology], Plan]
-"""Returns the plan for a topology and the present topics. Raises GroupRefused."""
+ConfigureTopology = Callable[[Topology], ConfiguredTopology]
+"""Returns the plan for a topology and the present topics. Raises ApiError."""
 
 
 def heartbeat(
     group: StreamsGroupState,
     request: StreamsGroupHeartbeatRequest,
-    make_plan: MakePlan,
+    make_plan: ConfigureTopology,
     limits: GroupLimits,
     *,
     delayed: bool = False,
 ) -> tuple[list[GroupRecord], StreamsGroupHeartbeatResponse]:
-    """Decide on the heartbeat of a new or present member. Raises GroupRefused.
+    """Decide on the heartbeat of a new or present member. Raises ApiError.
 
     While the assignment is ``delayed``, members get no tasks, so that more of them can join first.
     """
-    decision = Decision(group)
+    decision = StreamsGroupDecision(group)
     member_id, owned = request.member_id, _owned(request)
     admit(decision, request, owned, limits)
     changed = note_member(decision, request)
@@ -94,18 +95,23 @@ def heartbeat(
     )
 
 
-def _owned(request: StreamsGroupHeartbeatRequest) -> Tasks | None:
+def _owned(request: StreamsGroupHeartbeatRequest) -> TasksByRole | None:
     """Return the tasks that the member reports, or None if it reports none of the three kinds."""
     kinds = (request.active_tasks, request.standby_tasks, request.warmup_tasks)
     if all(kind is None for kind in kinds):
         return None
     if any(kind is None for kind in kinds):
-        raise GroupRefused(ErrorCode.INVALID_REQUEST, "a member reports all three kinds of tasks or none")
-    return Tasks(*(tasks_of(kind or ()) for kind in kinds))
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a member reports all three kinds of tasks or none")
+    return TasksByRole(*(tasks_of(kind or ()) for kind in kinds))
 
 
 def _status(
-    group: StreamsGroupState, member_id: str, plan: Plan, request: StreamsGroupHeartbeatRequest, *, waits: bool
+    group: StreamsGroupState,
+    member_id: str,
+    plan: ConfiguredTopology,
+    request: StreamsGroupHeartbeatRequest,
+    *,
+    waits: bool,
 ) -> tuple[StreamsStatus, ...]:
     found = []
     epoch = group.members[member_id].said.topology_epoch
@@ -125,7 +131,9 @@ def _status(
 # --- the group's epoch and target ------------------------------------------------------------------------------------
 
 
-def start_epoch(decision: Decision, plan: Plan, limits: GroupLimits, *, changed: bool) -> None:
+def start_epoch(
+    decision: StreamsGroupDecision, plan: ConfiguredTopology, limits: GroupLimits, *, changed: bool
+) -> None:
     """Start a new group epoch if members, topics or settings have changed."""
     before = decision.group.computed_for
     configs = (("num.standby.replicas", str(limits.streams_standbys)),)
@@ -135,7 +143,7 @@ def start_epoch(decision: Decision, plan: Plan, limits: GroupLimits, *, changed:
         decision.write_group(GROUP, msgspec.structs.replace(now, epoch=epoch))
 
 
-def retarget(decision: Decision, plan: Plan, limits: GroupLimits) -> None:
+def retarget(decision: StreamsGroupDecision, plan: ConfiguredTopology, limits: GroupLimits) -> None:
     """Compute the target assignment of the present group epoch, unless that is done."""
     group = decision.group
     if group.target_epoch >= group.epoch:
@@ -148,7 +156,7 @@ def retarget(decision: Decision, plan: Plan, limits: GroupLimits) -> None:
     decision.write_group(TARGET, TargetValue(group.epoch))
 
 
-def _note_topology(decision: Decision, request: StreamsGroupHeartbeatRequest) -> bool:
+def _note_topology(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRequest) -> bool:
     """Write a record if the group gets a topology, and return whether it did.
 
     As in Kafka, all members have the same topology. It can change when no other member is left.
@@ -159,7 +167,7 @@ def _note_topology(decision: Decision, request: StreamsGroupHeartbeatRequest) ->
     if group.topology is not None and len(group.members) > 1:
         if new.epoch < group.topology.epoch:
             return False  # the member is told that its topology is stale
-        raise GroupRefused(
+        raise ApiError(
             ErrorCode.INVALID_REQUEST, "the group's members have another topology: stop all of them to change it"
         )
     decision.write_group(TOPOLOGY, TopologyValue(new))

@@ -4,16 +4,17 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from ottla.protocol.records import CreateTopicRequest
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.streams_groups import MISSING_INTERNAL_TOPICS, StreamsGroupHeartbeatResponse
 
-from ...replication.replica import Refused
-
-CreateTopic = Callable[[CreateTopicRequest], Awaitable[object]]
-"""Creates a topic, unless it exists. Raises Refused."""
+SendCreateTopic = Callable[[CreateTopicRequest], Awaitable[object]]
+"""Creates a topic, unless it exists. Raises ApiError."""
 
 
-async def create_missing(response: StreamsGroupHeartbeatResponse, create: CreateTopic) -> StreamsGroupHeartbeatResponse:
+async def create_missing(
+    response: StreamsGroupHeartbeatResponse, create: SendCreateTopic
+) -> StreamsGroupHeartbeatResponse:
     """Create the missing topics that a response names, and return the response for the member.
 
     After the first failure, the status says why. The member's next heartbeat tries again.
@@ -23,7 +24,7 @@ async def create_missing(response: StreamsGroupHeartbeatResponse, create: Create
         factor = topic.replication_factor if topic.replication_factor > 0 else None
         try:
             await create(CreateTopicRequest(topic.name, topic.partitions, factor, dict(topic.configs)))
-        except Refused as refused:
+        except ApiError as refused:
             failure = f"; {topic.name} cannot be created: {refused}"
             break
     status = tuple(

@@ -4,11 +4,12 @@ from typing import Any
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import JOIN_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.group_fields import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
 
-from ..outcome import Draft, GroupLimits, GroupRefused, check_own_epoch
+from ..outcome import DecisionBuilder, GroupLimits, check_own_epoch
 from ..records import GroupRecord
 from .records import (
     CURRENT,
@@ -21,28 +22,31 @@ from .records import (
     StreamsTargetValue,
 )
 from .state import NOTHING, UNSAID, StreamsGroupState
-from .tasks import Tasks
+from .tasks import TasksByRole
 
 
-class Decision(Draft[StreamsGroupState]):
+class StreamsGroupDecision(DecisionBuilder[StreamsGroupState]):
     """The records of a decision about a streams group."""
 
     def __init__(self, group: StreamsGroupState) -> None:
         super().__init__(group, StreamsGroupState.copy)
 
 
-def admit(decision: Decision, request: StreamsGroupHeartbeatRequest, owned: Tasks | None, limits: GroupLimits) -> None:
+def admit(
+    decision: StreamsGroupDecision,
+    request: StreamsGroupHeartbeatRequest,
+    owned: TasksByRole | None,
+    limits: GroupLimits,
+) -> None:
     """Check that a new member may join, or the epoch of a present one."""
     group, member_id = decision.group, request.member_id
     joins = request.member_epoch == JOIN_EPOCH
     other = None if request.instance_id is None else group.instances.get(request.instance_id)
     if other is not None and other != member_id:
         if not joins:
-            raise GroupRefused(
-                ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}"
-            )
+            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
         if not group.members[other].away:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.UNRELEASED_INSTANCE_ID, f"another member still uses the instance id {request.instance_id}"
             )
         _take_over(decision, other, member_id)
@@ -50,9 +54,9 @@ def admit(decision: Decision, request: StreamsGroupHeartbeatRequest, owned: Task
     member = group.members.get(member_id)
     if member is None:
         if not joins:
-            raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
         if len(group.members) >= limits.streams_size_max:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the group already has {limits.streams_size_max} members, the limit of group.streams.max.size",
             )
@@ -63,7 +67,7 @@ def admit(decision: Decision, request: StreamsGroupHeartbeatRequest, owned: Task
         check_own_epoch(member.current, request.member_epoch, owns_only_its_own=is_own)
 
 
-def _take_over(decision: Decision, old: str, new: str) -> None:
+def _take_over(decision: StreamsGroupDecision, old: str, new: str) -> None:
     """Give everything that a static member had to its new process (KIP-345)."""
     group = decision.group
     member, target = group.members[old], group.target.get(old)
@@ -80,7 +84,7 @@ def _returned(away: StreamsCurrentValue) -> StreamsCurrentValue:
     return StreamsCurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held, since=away.since)
 
 
-def note_member(decision: Decision, request: StreamsGroupHeartbeatRequest) -> bool:
+def note_member(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRequest) -> bool:
     """Write a record if the member's description has changed. Returns whether tasks must be assigned anew."""
     member = decision.group.members.get(request.member_id)
     said = member.said if member is not None else UNSAID
@@ -107,17 +111,17 @@ def note_member(decision: Decision, request: StreamsGroupHeartbeatRequest) -> bo
 def leave(group: StreamsGroupState, request: StreamsGroupHeartbeatRequest) -> list[GroupRecord]:
     """Decide on a member's last heartbeat. Epoch -1 means that it leaves, -2 that a static member will return.
 
-    Raises GroupRefused.
+    Raises ApiError.
     """
     member = group.members.get(request.member_id)
     owner = None if request.instance_id is None else group.instances.get(request.instance_id)
     if owner is not None and owner != request.member_id:
-        raise GroupRefused(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
+        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
     if member is None:
-        raise GroupRefused(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
+        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
     if request.member_epoch != STATIC_LEAVE_EPOCH or member.said.instance_id is None:
         return remove(group, request.member_id)
-    decision, current = Decision(group), member.current
+    decision, current = StreamsGroupDecision(group), member.current
     away = StreamsCurrentValue(STATIC_LEAVE_EPOCH, current.epoch, current.state, current.held, since=current.since)
     decision.write_member(CURRENT, request.member_id, away)
     return decision.records
@@ -125,7 +129,7 @@ def leave(group: StreamsGroupState, request: StreamsGroupHeartbeatRequest) -> li
 
 def remove(group: StreamsGroupState, member_id: str) -> list[GroupRecord]:
     """Remove a member that has left or whose session has expired. Its tasks are free at once."""
-    decision = Decision(group)
+    decision = StreamsGroupDecision(group)
     for kind in (CURRENT, TARGET_MEMBER, MEMBER):
         decision.write_member(kind, member_id, None)
     decision.write_group(GROUP, msgspec.structs.replace(group.computed_for, epoch=group.epoch + 1))
@@ -134,7 +138,7 @@ def remove(group: StreamsGroupState, member_id: str) -> list[GroupRecord]:
 
 def forget(group: StreamsGroupState) -> list[GroupRecord]:
     """Return tombstones for a whole group. The last one is that of its epoch."""
-    decision = Decision(group)
+    decision = StreamsGroupDecision(group)
     for member_id in list(group.members):
         for kind in (CURRENT, TARGET_MEMBER, MEMBER):
             decision.write_member(kind, member_id, None)

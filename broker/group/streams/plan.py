@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 from msgspec.structs import replace
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.streams_groups import (
     INCORRECTLY_PARTITIONED_TOPICS,
@@ -21,12 +22,12 @@ from ottla.protocol.streams_groups import (
     Topology,
 )
 
-from ..outcome import FindTopic, GroupRefused
+from ..outcome import FindTopic
 
 NAMES_SHOWN = 3
 
 
-class Plan(msgspec.Struct, frozen=True):
+class ConfiguredTopology(msgspec.Struct, frozen=True):
     """The tasks and internal topics that follow from a topology and the present topics.
 
     ``tasks`` has the number of tasks of each subtopology. It is empty, and ``problem`` says why, while topics are
@@ -55,19 +56,21 @@ class _WrongPartitions(Exception):
     """Topics do not have the number of partitions that they need."""
 
 
-def make_plan(topology: Topology, find_topic: FindTopic) -> Plan:
-    """Compute the plan for the topics in the newest image. Raises GroupRefused: STREAMS_INVALID_TOPOLOGY."""
+def make_plan(topology: Topology, find_topic: FindTopic) -> ConfiguredTopology:
+    """Compute the plan for the topics in the newest image. Raises ApiError: STREAMS_INVALID_TOPOLOGY."""
     sources = {name for each in topology.subtopologies for name in each.source_topics}
     internal = {topic.name for each in topology.subtopologies for topic in each.internal_topics}
     metadata_hash = _hash_of(sources | internal, find_topic)
     if absent := sorted(name for name in sources if find_topic(name) is None):
         problem = StreamsStatus(MISSING_SOURCE_TOPICS, f"source topics are missing: {_shown(absent)}")
-        return Plan(topology, metadata_hash, {}, problem)
+        return ConfiguredTopology(topology, metadata_hash, {}, problem)
     try:
         decided = _partition_counts(topology, find_topic)
         _check_present(decided, find_topic)
     except _WrongPartitions as wrong:
-        return Plan(topology, metadata_hash, {}, StreamsStatus(INCORRECTLY_PARTITIONED_TOPICS, str(wrong)))
+        return ConfiguredTopology(
+            topology, metadata_hash, {}, StreamsStatus(INCORRECTLY_PARTITIONED_TOPICS, str(wrong))
+        )
     counted = _counted(topology, decided)
     missing = {
         topic.name: topic
@@ -77,10 +80,12 @@ def make_plan(topology: Topology, find_topic: FindTopic) -> Plan:
     }
     if missing:
         problem = StreamsStatus(MISSING_INTERNAL_TOPICS, f"internal topics are missing: {_shown(sorted(missing))}")
-        return Plan(counted, metadata_hash, {}, problem, tuple(topic for _, topic in sorted(missing.items())))
+        return ConfiguredTopology(
+            counted, metadata_hash, {}, problem, tuple(topic for _, topic in sorted(missing.items()))
+        )
     count = _counter(decided, find_topic)
     tasks = {each.subtopology_id: max(map(count, each.sources)) for each in topology.subtopologies}
-    return Plan(counted, metadata_hash, tasks)
+    return ConfiguredTopology(counted, metadata_hash, tasks)
 
 
 def _hash_of(names: Iterable[str], find_topic: FindTopic) -> int:
@@ -141,7 +146,7 @@ def _of_repartition_topics(topology: Topology, find_topic: FindTopic) -> dict[st
                     (topics.keys() - decided.keys()).intersection(each.repartition_sink_topics), max(sources)
                 )
         if len(decided) == before:
-            raise GroupRefused(
+            raise ApiError(
                 ErrorCode.STREAMS_INVALID_TOPOLOGY,
                 "these repartition topics get no number of partitions from any source: "
                 f"{_shown(sorted(topics.keys() - decided.keys()))}",

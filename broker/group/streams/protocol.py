@@ -5,7 +5,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import LEAVE_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.group_fields import LEAVE_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import (
     DescribedStreamsGroup,
     StreamsGroupHeartbeatRequest,
@@ -13,15 +13,15 @@ from ottla.protocol.streams_groups import (
     Topology,
 )
 
-from ...coordinator.outcome import Waiter
+from ...coordinator.outcome import ResponseHandle
 from ...coordinator.timers import Timers
-from ..classic_rebalance import REVOKE, SESSION, TimerKey
-from ..outcome import GroupLimits, Outcome, Reply, Topics
+from ..classic_rebalance import REVOKE, SESSION, GroupTimerKey
+from ..outcome import GroupLimits, GroupReply, GroupResult, TopicLookup
 from ..records import GroupKey, GroupRecord, MemberKey
 from .describe import describe, endpoints_of
 from .heartbeat import heartbeat, retarget
-from .membership import Decision, leave, remove
-from .plan import Plan, make_plan
+from .membership import StreamsGroupDecision, leave, remove
+from .plan import ConfiguredTopology, make_plan
 from .records import CURRENT, TARGET, UNREVOKED
 from .rules import check_request
 from .state import StreamsGroupState
@@ -40,8 +40,8 @@ class StreamsProtocol:
     def __init__(
         self,
         limits_of: Callable[[str], GroupLimits],
-        timers: Timers[TimerKey],
-        topics: Topics,
+        timers: Timers[GroupTimerKey],
+        topics: TopicLookup,
         topics_version: Callable[[], int],
         find: Callable[[str], object],
     ) -> None:
@@ -57,7 +57,7 @@ class StreamsProtocol:
         for member_id in group.members:
             self._watch(group, member_id, now_s)
 
-    def plan_of(self, group: StreamsGroupState, topology: Topology) -> Plan:
+    def plan_of(self, group: StreamsGroupState, topology: Topology) -> ConfiguredTopology:
         """Return the plan for a topology and the present topics. Raises GroupRefused."""
         version = self._topics_version()
         if group.planned is None or group.planned[0] != version or group.planned[1] is not topology:
@@ -67,8 +67,8 @@ class StreamsProtocol:
     # --- requests ----------------------------------------------------------------------------------------------------
 
     def answer(
-        self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, waiter: Waiter, now_s: float
-    ) -> Outcome:
+        self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float
+    ) -> GroupResult:
         """Decide on a heartbeat. Raises GroupRefused."""
         check_request(request)
         if request.member_epoch in (LEAVE_EPOCH, STATIC_LEAVE_EPOCH):
@@ -84,7 +84,7 @@ class StreamsProtocol:
             delayed=starts or start in self._timers,
         )
 
-        def accept() -> list[Reply]:
+        def accept() -> list[GroupReply]:
             now = self._find(group.group_id)
             assert isinstance(now, StreamsGroupState)
             if starts and start not in self._timers:
@@ -95,17 +95,19 @@ class StreamsProtocol:
             self._watch(now, request.member_id, now_s, anew=stepped)
             return [(waiter, self._with_endpoints(now, request, response))]
 
-        return Outcome(records, accept=accept)
+        return GroupResult(records, accept=accept)
 
-    def _leave(self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, waiter: Waiter) -> Outcome:
+    def _leave(
+        self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle
+    ) -> GroupResult:
         records = leave(group, request)
         response = StreamsGroupHeartbeatResponse(ErrorCode.NONE, request.member_id, request.member_epoch)
 
-        def accept() -> list[Reply]:
+        def accept() -> list[GroupReply]:
             self._note_shutdown(group, request)
             return []
 
-        return Outcome(records, [(waiter, response)], accept)
+        return GroupResult(records, [(waiter, response)], accept)
 
     @staticmethod
     def _note_shutdown(group: StreamsGroupState, request: StreamsGroupHeartbeatRequest) -> None:
@@ -143,25 +145,25 @@ class StreamsProtocol:
         elif anew or key not in self._timers:
             self._timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
 
-    def expire(self, group: StreamsGroupState, key: TimerKey) -> Outcome:
+    def expire(self, group: StreamsGroupState, key: GroupTimerKey) -> GroupResult:
         """Handle a timeout."""
         kind, _, member_id = key
         if kind == START:
             return self._start(group)
         member = group.members.get(member_id)
         if member is None or (kind == REVOKE and member.current.state != UNREVOKED):
-            return Outcome()
-        return Outcome(remove(group, member_id))
+            return GroupResult()
+        return GroupResult(remove(group, member_id))
 
-    def _start(self, group: StreamsGroupState) -> Outcome:
+    def _start(self, group: StreamsGroupState) -> GroupResult:
         """Compute the first assignment. The members get it with their next heartbeats."""
         if not group.members or group.topology is None:
-            return Outcome()
-        decision = Decision(group)
+            return GroupResult()
+        decision = StreamsGroupDecision(group)
         retarget(decision, self.plan_of(group, group.topology), self._limits_of(group.group_id))
-        return Outcome(decision.records, accept=lambda: self._count(decision.records))
+        return GroupResult(decision.records, accept=lambda: self._count(decision.records))
 
-    def _count(self, records: list[GroupRecord]) -> list[Reply]:
+    def _count(self, records: list[GroupRecord]) -> list[GroupReply]:
         """Count a new target assignment. Sends no reply."""
         self.rebalances += any(record.key.kind == TARGET for record in records if isinstance(record.key, GroupKey))
         return []

@@ -6,11 +6,11 @@ that are free. The others follow with a later heartbeat.
 
 from .records import STABLE, UNRELEASED, UNREVOKED, StreamsCurrentValue
 from .state import StreamsGroupState
-from .tasks import TaskId, Tasks, TaskSet
+from .tasks import TaskId, TasksByRole, TaskSet
 
 
 def reconcile(
-    group: StreamsGroupState, member_id: str, owned: Tasks | None, target_epoch: int, target: Tasks
+    group: StreamsGroupState, member_id: str, owned: TasksByRole | None, target_epoch: int, target: TasksByRole
 ) -> StreamsCurrentValue:
     """Return the member's new assignment.
 
@@ -37,12 +37,12 @@ def reconcile(
     )
 
 
-def _since(current: StreamsCurrentValue, tasks: Tasks, epoch: int) -> dict[TaskId, int]:
+def _since(current: StreamsCurrentValue, tasks: TasksByRole, epoch: int) -> dict[TaskId, int]:
     """Return the epoch from which on the member has each active task. New ones get ``epoch``."""
     return {task: current.since.get(task, epoch) for task in tasks.active}
 
 
-def _free(group: StreamsGroupState, member_id: str, wanted: Tasks, kept: Tasks) -> Tasks:
+def _free(group: StreamsGroupState, member_id: str, wanted: TasksByRole, kept: TasksByRole) -> TasksByRole:
     """Return the wanted tasks that the member can have now.
 
     An active task must have no other owner. No other member of the same process may have the task in any role, because
@@ -57,7 +57,7 @@ def _free(group: StreamsGroupState, member_id: str, wanted: Tasks, kept: Tasks) 
         )
 
     active = frozenset(task for task in free(wanted.active) if group.owners.get(task, member_id) == member_id)
-    return Tasks(active, free(wanted.standby), free(wanted.warmup))
+    return TasksByRole(active, free(wanted.standby), free(wanted.warmup))
 
 
 def _is_beside(group: StreamsGroupState, member_id: str, process: str, task: TaskId) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from ottla.protocol.streams_groups import CopartitionGroup, StreamsTopic, Subtopology, Topology
 
-from ...coordinator.record_wire import NO_TAGS, Reader, compact, compact_array, i8, i16, i32, i64, tags
+from ...coordinator.record_wire import NO_TAGS, RecordCursor, compact, compact_array, i8, i16, i32, i64, tags
 from .records import (
     CURRENT,
     GROUP,
@@ -19,9 +19,9 @@ from .records import (
     StreamsValue,
     TopologyValue,
 )
-from .tasks import TaskId, Tasks, TaskSet, by_subtopology
+from .tasks import TaskId, TasksByRole, TaskSet, by_subtopology
 
-Pairs = tuple[tuple[str, str], ...]
+StringPairs = tuple[tuple[str, str], ...]
 
 # --- encoding --------------------------------------------------------------------------------------------------------
 
@@ -46,7 +46,7 @@ def encode_streams_value(value: StreamsValue) -> bytes:
             return i16(0) + i32(value.topology.epoch) + parts + NO_TAGS
 
 
-def _pairs(pairs: Pairs) -> bytes:
+def _pairs(pairs: StringPairs) -> bytes:
     return compact_array(pairs, lambda pair: compact(pair[0]) + compact(pair[1]) + NO_TAGS)
 
 
@@ -61,7 +61,7 @@ def _member(value: StreamsMemberValue) -> bytes:
     return b"".join(map(compact, names)) + numbers + compact(value.process_id) + endpoint + _pairs(value.client_tags)
 
 
-def _tasks(tasks: Tasks, since: Mapping[TaskId, int]) -> bytes:
+def _tasks(tasks: TasksByRole, since: Mapping[TaskId, int]) -> bytes:
     return b"".join(_task_ids(role, since) for role in (tasks.active, tasks.standby, tasks.warmup))
 
 
@@ -100,15 +100,15 @@ def _copartition_group(value: CopartitionGroup) -> bytes:
 # --- decoding --------------------------------------------------------------------------------------------------------
 
 
-def _read_group(reader: Reader) -> StreamsGroupValue:
+def _read_group(reader: RecordCursor) -> StreamsGroupValue:
     reader.i16()
     epoch, metadata_hash, more = reader.i32(), reader.i64(), reader.tags()
-    ready = Reader(more[0]).i32() if 0 in more else -1
-    configs = _read_pairs(Reader(more[1])) if 1 in more else ()
+    ready = RecordCursor(more[0]).i32() if 0 in more else -1
+    configs = _read_pairs(RecordCursor(more[1])) if 1 in more else ()
     return StreamsGroupValue(epoch, metadata_hash, None if ready < 0 else ready, configs)
 
 
-def _read_pairs(reader: Reader) -> Pairs:
+def _read_pairs(reader: RecordCursor) -> StringPairs:
     def pair() -> tuple[str, str]:
         found = reader.compact(), reader.compact()
         reader.tags()
@@ -117,7 +117,7 @@ def _read_pairs(reader: Reader) -> Pairs:
     return tuple(reader.compact_array(pair))
 
 
-def _read_member(reader: Reader) -> StreamsMemberValue:
+def _read_member(reader: RecordCursor) -> StreamsMemberValue:
     reader.i16()
     instance_id, rack_id = reader.nullable_compact(), reader.nullable_compact()
     client_id, client_host = reader.compact(), reader.compact()
@@ -139,12 +139,12 @@ def _read_member(reader: Reader) -> StreamsMemberValue:
     )
 
 
-def _read_target_member(reader: Reader) -> StreamsTargetValue:
+def _read_target_member(reader: RecordCursor) -> StreamsTargetValue:
     reader.i16()
     return StreamsTargetValue(_read_tasks(reader, {}))
 
 
-def _read_current(reader: Reader) -> StreamsCurrentValue:
+def _read_current(reader: RecordCursor) -> StreamsCurrentValue:
     reader.i16()
     epoch, previous, state = reader.i32(), reader.i32(), reader.i8()
     since: dict[TaskId, int] = {}
@@ -152,29 +152,29 @@ def _read_current(reader: Reader) -> StreamsCurrentValue:
     return StreamsCurrentValue(epoch, previous, state, assigned, revoking, since)
 
 
-def _read_tasks(reader: Reader, since: dict[TaskId, int]) -> Tasks:
-    return Tasks(*(_read_task_ids(reader, since) for _ in range(3)))
+def _read_tasks(reader: RecordCursor, since: dict[TaskId, int]) -> TasksByRole:
+    return TasksByRole(*(_read_task_ids(reader, since) for _ in range(3)))
 
 
-def _read_task_ids(reader: Reader, since: dict[TaskId, int]) -> TaskSet:
+def _read_task_ids(reader: RecordCursor, since: dict[TaskId, int]) -> TaskSet:
     def one() -> list[TaskId]:
         subtopology = reader.compact()
         tasks = [TaskId(subtopology, number) for number in reader.compact_array(reader.i32)]
         more = reader.tags()
         if 0 in more:
-            epochs = Reader(more[0])
+            epochs = RecordCursor(more[0])
             since.update(zip(tasks, epochs.compact_array(epochs.i32), strict=False))
         return tasks
 
     return frozenset(task for tasks in reader.compact_array(one) for task in tasks)
 
 
-def _read_topology(reader: Reader) -> TopologyValue:
+def _read_topology(reader: RecordCursor) -> TopologyValue:
     reader.i16()
     return TopologyValue(Topology(reader.i32(), tuple(reader.compact_array(lambda: _read_subtopology(reader)))))
 
 
-def _read_subtopology(reader: Reader) -> Subtopology:
+def _read_subtopology(reader: RecordCursor) -> Subtopology:
     subtopology_id, sources = reader.compact(), reader.compact_array(reader.compact)
     reader.compact_array(reader.compact)
     changelogs = reader.compact_array(lambda: _read_topic(reader))
@@ -187,19 +187,19 @@ def _read_subtopology(reader: Reader) -> Subtopology:
     )
 
 
-def _read_topic(reader: Reader) -> StreamsTopic:
+def _read_topic(reader: RecordCursor) -> StreamsTopic:
     found = StreamsTopic(reader.compact(), reader.i32(), reader.i16(), _read_pairs(reader))
     reader.tags()
     return found
 
 
-def _read_copartition_group(reader: Reader) -> CopartitionGroup:
+def _read_copartition_group(reader: RecordCursor) -> CopartitionGroup:
     sources, _, repartition = (tuple(reader.compact_array(reader.i16)) for _ in range(3))
     reader.tags()
     return CopartitionGroup(sources, repartition)
 
 
-READERS: dict[int, Callable[[Reader], StreamsValue]] = {
+READERS: dict[int, Callable[[RecordCursor], StreamsValue]] = {
     GROUP: _read_group,
     MEMBER: _read_member,
     TARGET_MEMBER: _read_target_member,

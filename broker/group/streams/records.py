@@ -8,7 +8,7 @@ import msgspec
 
 from ottla.protocol.streams_groups import Topology
 
-from .tasks import NO_TASKS, TaskId, Tasks
+from .tasks import NO_TASKS, TaskId, TasksByRole
 
 GROUP, MEMBER, TARGET, TARGET_MEMBER, CURRENT, TOPOLOGY = 17, 19, 20, 21, 22, 23
 """Versions of keys, which are the types of records. The value of TARGET is that of a consumer group."""
@@ -46,7 +46,7 @@ class StreamsMemberValue(msgspec.Struct, frozen=True):
 class StreamsTargetValue(msgspec.Struct, frozen=True):
     """The tasks that a member should have."""
 
-    tasks: Tasks
+    tasks: TasksByRole
 
 
 class TopologyValue(msgspec.Struct, frozen=True):
@@ -70,12 +70,12 @@ class StreamsCurrentValue(msgspec.Struct, frozen=True):
     epoch: int
     previous_epoch: int
     state: int = STABLE
-    assigned: Tasks = NO_TASKS
-    revoking: Tasks = NO_TASKS
+    assigned: TasksByRole = NO_TASKS
+    revoking: TasksByRole = NO_TASKS
     since: Mapping[TaskId, int] = MappingProxyType({})
 
     @property
-    def held(self) -> Tasks:
+    def held(self) -> TasksByRole:
         """All tasks that the member may still work on."""
         return self.assigned | self.revoking
 

@@ -1,16 +1,16 @@
 """The rules for requests of the streams protocol (KIP-1071). No I/O."""
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import JOIN_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.group_fields import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest, Subtopology, Topology
 from ottla.raft.metadata.topic_rules import why_illegal_name
 
 from ..internal_topic import is_internal
-from ..outcome import GroupRefused
 
 
 def check_request(request: StreamsGroupHeartbeatRequest) -> None:
-    """Raise GroupRefused, INVALID_REQUEST or STREAMS_INVALID_TOPOLOGY, if a member cannot say this."""
+    """Raise ApiError, INVALID_REQUEST or STREAMS_INVALID_TOPOLOGY, if a member cannot say this."""
     joins = request.member_epoch == JOIN_EPOCH
     problem = None
     if not request.member_id:
@@ -24,9 +24,9 @@ def check_request(request: StreamsGroupHeartbeatRequest) -> None:
     elif not joins and request.topology is not None:
         problem = "only a member that joins sends a topology"
     if problem is not None:
-        raise GroupRefused(ErrorCode.INVALID_REQUEST, problem)
+        raise ApiError(ErrorCode.INVALID_REQUEST, problem)
     if request.topology is not None and (why := _why_illegal(request.topology)) is not None:
-        raise GroupRefused(ErrorCode.STREAMS_INVALID_TOPOLOGY, why)
+        raise ApiError(ErrorCode.STREAMS_INVALID_TOPOLOGY, why)
 
 
 def _why_illegal(topology: Topology) -> str | None:

@@ -6,11 +6,11 @@ yet that it has given the task up. No record gives the task to another member be
 
 import msgspec
 
-from ottla.protocol.groups import STATIC_LEAVE_EPOCH
+from ottla.protocol.group_fields import STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import EndpointPartitions, Topology
 
 from ..records import GroupKey, GroupRecord, MemberKey, TargetValue
-from .plan import Plan
+from .plan import ConfiguredTopology
 from .records import (
     CURRENT,
     GROUP,
@@ -24,7 +24,7 @@ from .records import (
     StreamsTargetValue,
     TopologyValue,
 )
-from .tasks import NO_TASKS, TaskId, Tasks
+from .tasks import NO_TASKS, TaskId, TasksByRole
 
 NOTHING = StreamsCurrentValue(epoch=0, previous_epoch=0)
 """The assignment of a new member."""
@@ -58,11 +58,13 @@ class StreamsGroupState:
         self.members: dict[str, StreamsMember] = {}
         self.instances: dict[str, str] = {}  # member ids of static members, by instance id
         self.target_epoch = 0
-        self.target: dict[str, Tasks] = {}
+        self.target: dict[str, TasksByRole] = {}
         self.owners: dict[TaskId, str] = {}  # of active tasks
         self.holders: dict[TaskId, frozenset[str]] = {}  # members that have the task in any role
         self.shutdown_by: str | None = None
-        self.planned: tuple[int, Topology, Plan] | None = None  # the last plan, for a version of the topics
+        self.planned: tuple[int, Topology, ConfiguredTopology] | None = (
+            None  # the last plan, for a version of the topics
+        )
         self.told: tuple[int, int, tuple[EndpointPartitions, ...]] | None = None  # the same, with the endpoints' epoch
         self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
 
@@ -138,6 +140,6 @@ class StreamsGroupState:
         for task in current.held:
             self.holders[task] = self.holders.get(task, frozenset()) | {member_id}
 
-    def target_of(self, member_id: str) -> Tasks:
+    def target_of(self, member_id: str) -> TasksByRole:
         """Return the tasks that a member should have."""
         return self.target.get(member_id, NO_TASKS)

@@ -18,7 +18,7 @@ class TaskId(NamedTuple):
 TaskSet = frozenset[TaskId]
 
 
-class Tasks(msgspec.Struct, frozen=True):
+class TasksByRole(msgspec.Struct, frozen=True):
     """The tasks of a member, by role.
 
     An active task processes records. A standby task keeps a copy of an active task's state. A warm-up task builds up
@@ -29,19 +29,19 @@ class Tasks(msgspec.Struct, frozen=True):
     standby: TaskSet = frozenset()
     warmup: TaskSet = frozenset()
 
-    def __and__(self, other: "Tasks") -> "Tasks":
+    def __and__(self, other: "TasksByRole") -> "TasksByRole":
         """Return the tasks that both have in the same role."""
-        return Tasks(self.active & other.active, self.standby & other.standby, self.warmup & other.warmup)
+        return TasksByRole(self.active & other.active, self.standby & other.standby, self.warmup & other.warmup)
 
-    def __or__(self, other: "Tasks") -> "Tasks":
+    def __or__(self, other: "TasksByRole") -> "TasksByRole":
         """Return the tasks of both."""
-        return Tasks(self.active | other.active, self.standby | other.standby, self.warmup | other.warmup)
+        return TasksByRole(self.active | other.active, self.standby | other.standby, self.warmup | other.warmup)
 
-    def __sub__(self, other: "Tasks") -> "Tasks":
+    def __sub__(self, other: "TasksByRole") -> "TasksByRole":
         """Return the tasks that ``other`` does not have in the same role."""
-        return Tasks(self.active - other.active, self.standby - other.standby, self.warmup - other.warmup)
+        return TasksByRole(self.active - other.active, self.standby - other.standby, self.warmup - other.warmup)
 
-    def __le__(self, other: "Tasks") -> bool:
+    def __le__(self, other: "TasksByRole") -> bool:
         """Return whether ``other`` has all these tasks in the same role."""
         return self & other == self
 
@@ -56,7 +56,7 @@ class Tasks(msgspec.Struct, frozen=True):
         yield from self.warmup
 
 
-NO_TASKS = Tasks()
+NO_TASKS = TasksByRole()
 
 
 def tasks_of(named: Iterable[TaskIds]) -> TaskSet:

@@ -8,22 +8,22 @@ import structlog
 from aiohttp import web
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import PlainClient
-from ottla.wire.stream import Stream
+from ottla.protocol.nodes import PlainClient
+from ottla.wire.stream import WebSocketStream
 from ottla.wire.upgrade import accept_stream
 
 from ...api.dispatch import Api
-from ...api.security.checks import Checks
+from ...api.security.checks import RequestAuthorizer
 from ...concurrency.memory_budget import MemoryBudget
-from ...config import Settings
 from ...observability.connected_clients import OpenConnection
 from ...observability.metrics import Metrics
 from ...replication.replica_manager import ReplicaManager
 from ...security.access import is_private
 from ...security.caller import SDK, Caller
 from ...security.http_logins import HttpLogins
+from ...settings import Settings
 from ..internal import InternalStreams
-from ..streams import DataStream, DiskRoom
+from ..streams import DiskBackpressure, SdkConnection
 from .entrance import NOT_LOGGED_IN, current_caller
 
 log = structlog.get_logger(__name__)
@@ -38,7 +38,7 @@ AGAIN = "the client must log in again"
 _on_behalf = msgspec.msgpack.Decoder(tuple[str, str, frozenset[str]])
 
 
-class Served(Protocol):
+class SdkComponents(Protocol):
     """The parts of a node that streams need."""
 
     api: Api
@@ -46,7 +46,7 @@ class Served(Protocol):
     manager: ReplicaManager
 
     @property
-    def logs(self) -> DiskRoom:
+    def logs(self) -> DiskBackpressure:
         """The partition logs."""
 
 
@@ -55,11 +55,11 @@ class _Open(NamedTuple):
 
     caller: Caller
     was_checked: bool
-    stream: Stream
+    stream: WebSocketStream
     opened_s: float
 
 
-class ClientStreams:
+class SdkAcceptor:
     """All open streams of the SDK."""
 
     def __init__(self, settings: Settings, metrics: Metrics, total: MemoryBudget, logins: HttpLogins) -> None:
@@ -67,9 +67,9 @@ class ClientStreams:
         self._metrics = metrics
         self._total = total
         self._logins = logins
-        self._open: dict[DataStream, _Open] = {}
+        self._open: dict[SdkConnection, _Open] = {}
 
-    async def serve(self, request: web.Request, parts: Served) -> web.StreamResponse:
+    async def serve(self, request: web.Request, parts: SdkComponents) -> web.StreamResponse:
         """Serve the stream of a client."""
         caller = current_caller()
         response, stream = await accept_stream(
@@ -79,7 +79,7 @@ class ClientStreams:
         await self._run(stream, parts, caller)
         return response
 
-    async def serve_node(self, request: web.Request, parts: Served) -> web.StreamResponse:
+    async def serve_node(self, request: web.Request, parts: SdkComponents) -> web.StreamResponse:
         """Serve the stream of another node. Its first message names the client for whom it sends requests, if any."""
         response, stream = await parts.internal.client(request, self._settings.frame_bytes_max)
         if stream is None:
@@ -94,9 +94,9 @@ class ClientStreams:
         await self._run(stream, parts, self._logins.node(principal, host, roles))
         return response
 
-    async def _run(self, stream: Stream, parts: Served, caller: Caller) -> None:
-        checks = Checks(caller, parts.api.begin, lambda: parts.manager.image)
-        data = DataStream(stream, parts.api, self._settings, self._total, parts.logs, checks)
+    async def _run(self, stream: WebSocketStream, parts: SdkComponents, caller: Caller) -> None:
+        checks = RequestAuthorizer(caller, parts.api.begin, lambda: parts.manager.image)
+        data = SdkConnection(stream, parts.api, self._settings, self._total, parts.logs, checks)
         self._open[data] = _Open(caller, caller.is_checked, stream, asyncio.get_running_loop().time())
         if caller.must_log_in:
             data.end(NOT_LOGGED_IN, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
@@ -109,7 +109,7 @@ class ClientStreams:
             self._open.pop(data, None)
             await stream.close()
 
-    def _when_expired(self, caller: Caller, data: DataStream) -> asyncio.TimerHandle | None:
+    def _when_expired(self, caller: Caller, data: SdkConnection) -> asyncio.TimerHandle | None:
         """End the stream when the token expires with which the client has logged in."""
         left_s = self._logins.left_s(caller.login)
         if left_s is None:

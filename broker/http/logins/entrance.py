@@ -12,8 +12,8 @@ from aiohttp.typedefs import Handler
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.errors import OttlaError
+from ottla.protocol.security.acls import CLUSTER
 from ottla.protocol.security.refusals import refusal_text
-from ottla.raft.metadata.security.acl_decisions import CLUSTER
 from ottla.raft.metadata.security.state import ResourceType
 from ottla.raft.peers.http_body import BodyTooLarge, read_body
 from ottla.wire.tls import certified_user
@@ -29,7 +29,7 @@ from ...security.session_tokens import CONSOLE_LIFE_MS
 from ...security.trial import TEXT_MAX
 from ..problem import problem
 from ..streams import STREAM_PATH
-from .routes import CHANGE_ACCESS, DELIVERING, ROUTES, Rule
+from .routes import CHANGE_ACCESS, DELIVERING, ROUTES, RouteProtection
 from .web_pages import refuse_other_names, refuse_other_pages
 
 _caller: ContextVar[Caller] = ContextVar("caller")
@@ -101,7 +101,7 @@ class _Open(NamedTuple):
     begun_s: float
 
 
-class Entrance:
+class AuthMiddleware:
     """Lets requests in as far as their callers have the permissions. The body of a login must come in ``login_s``.
 
     ``host`` is the node's advertised name.
@@ -121,11 +121,11 @@ class Entrance:
             return await handler(request)
         method = "GET" if request.method == "HEAD" else request.method
         rule = ROUTES.get((method, resource.canonical))
-        if rule is Rule.PUBLIC or rule is Rule.FORMING:
+        if rule is RouteProtection.PUBLIC or rule is RouteProtection.FORMING:
             return await handler(request)
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
-        if rule is Rule.PROOF:
+        if rule is RouteProtection.PROOF:
             return await self._handle_node(request, handler)
         foreign = refuse_other_pages(request)
         if foreign is not None:
@@ -152,7 +152,7 @@ class Entrance:
             unknown = refuse_other_names(request, self._host)
             if unknown is not None:
                 return unknown
-        if not isinstance(rule, Rule):
+        if not isinstance(rule, RouteProtection):
             operation = "all" if rule is None else rule.operation
             if caller.mode == "trial":
                 caller.note_login()

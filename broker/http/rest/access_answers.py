@@ -7,7 +7,7 @@ import msgspec
 from .answers import Unanswered
 
 YEARS_100_S = 100 * 365 * 86_400
-Password = Annotated[str, msgspec.Meta(min_length=1, max_length=1_024)]
+PasswordText = Annotated[str, msgspec.Meta(min_length=1, max_length=1_024)]
 Lifetime = Annotated[float, msgspec.Meta(gt=0, le=YEARS_100_S)]
 
 
@@ -77,14 +77,14 @@ class NewUser(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """A user to add."""
 
     user: str
-    password: Password
+    password: PasswordText
     is_super: bool = msgspec.field(name="super", default=False)
 
 
 class UserChanges(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """Changes of a user. A field that is null stays as it is."""
 
-    password: Password | None = None
+    password: PasswordText | None = None
     is_super: bool | None = msgspec.field(name="super", default=None)
 
 

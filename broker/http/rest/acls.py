@@ -10,8 +10,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.acls import AclEntry
 
 from .access_answers import AclDecision, AclList, AclRow, Entries, NewAcls
-from .clusters import Nothing
-from .door import RestDoor
+from .clusters import NoQuery
+from .door import RestContext
 from .lists import PartQuery, part_of
 
 
@@ -56,18 +56,18 @@ def _rows(entries: Iterable[AclEntry]) -> list[AclRow]:
     ]
 
 
-def _text(row: AclRow) -> str:
+def _acl_text(row: AclRow) -> str:
     """Return an entry as text, which sorts what one user may do with one resource together."""
     return f"{row.principal} {row.resource} {row.host} {row.permission} {row.operation}"
 
 
-async def list_acls(door: RestDoor, query: AclQuery) -> AclList:
+async def list_acls(door: RestContext, query: AclQuery) -> AclList:
     """List who may do what."""
     rows = _rows(await (await door.admin()).list_acls(query.user or None))
-    return AclList(*part_of(rows, query, _text, AclRow.__struct_fields__))
+    return AclList(*part_of(rows, query, _acl_text, AclRow.__struct_fields__))
 
 
-async def grant(door: RestDoor, query: Nothing, body: NewAcls) -> Entries:
+async def grant(door: RestContext, query: NoQuery, body: NewAcls) -> Entries:
     """Allow a user something, or deny it, and return the entries for this."""
     admin = await door.admin()
     entries = await admin.grant(
@@ -76,7 +76,7 @@ async def grant(door: RestDoor, query: Nothing, body: NewAcls) -> Entries:
     return Entries(_rows(entries))
 
 
-async def revoke(door: RestDoor, query: Revoked) -> Entries:
+async def revoke(door: RestContext, query: Revoked) -> Entries:
     """Remove entries, and return them."""
     if not query.operations and (query.resource or query.host != "*" or query.deny):
         raise ValueError("name the operations, too; a user alone means all its entries")
@@ -87,7 +87,7 @@ async def revoke(door: RestDoor, query: Revoked) -> Entries:
     return Entries(_rows(entries))
 
 
-async def test_acl(door: RestDoor, query: Question) -> AclDecision:
+async def test_acl(door: RestContext, query: Question) -> AclDecision:
     """Return whether a user may do something, and the entry that decides."""
     admin = await door.admin()
     decided = await admin.test_acl(query.user, query.operation, query.resource, host=query.host)

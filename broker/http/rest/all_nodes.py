@@ -8,27 +8,26 @@ from ottla.client.errors import NotAuthorized, RequestFailed, error_for
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.errors import OttlaError
+from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.raft.metadata.levels import level_to_use
 
 from .answers import Unanswered
-from .door import RestDoor
+from .door import RestContext
 
-LEVEL = 2
-"""The cluster's level from which on all nodes know such requests."""
 TIMEOUT_S = 2.0
 AnswerT = TypeVar("AnswerT", bound=Response)
 
 
 async def ask_all(
-    door: RestDoor, request: Request, answer: type[AnswerT], only: BrokerId | None = None
+    door: RestContext, request: Request, answer: type[AnswerT], only: BrokerId | None = None
 ) -> tuple[dict[BrokerId, AnswerT], list[Unanswered]]:
     """Return the answer of each node, or with ``only`` that of this one, and the nodes that did not answer.
 
     Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the cluster's level is too low.
     """
-    if level_to_use(door.around.image()) < LEVEL:
-        why = f"nodes tell each other this from level {LEVEL} on: ottla upgrade finalize"
+    if level_to_use(door.around.image()) < NODE_REQUESTS_LEVEL:
+        why = f"nodes tell each other this from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
         raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, why)
     cluster = (await door.client()).cluster
     await cluster.refresh()

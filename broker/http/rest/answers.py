@@ -231,4 +231,4 @@ class GroupList(msgspec.Struct):
     unanswered: list[Unanswered]
 
 
-Document = dict[str, Any]
+JsonObject = dict[str, Any]

@@ -10,8 +10,8 @@ from ottla.protocol.error_codes import ErrorCode
 
 from .all_nodes import ask_all
 from .answers import Unanswered
-from .clusters import Nothing
-from .door import RestDoor
+from .clusters import NoQuery
+from .door import RestContext
 from .lists import PartQuery, part_of
 
 
@@ -56,7 +56,7 @@ class MetricsOfClient(msgspec.Struct, kw_only=True):
     metrics: list[ClientMetric]
 
 
-async def list_reporting(door: RestDoor, query: PartQuery) -> ReportingList:
+async def list_reporting(door: RestContext, query: PartQuery) -> ReportingList:
     """List the Kafka clients that report their metrics."""
     answers, silent = await ask_all(door, ClientMetricsRequest(), ClientMetricsResponse)
     rows = [
@@ -64,14 +64,14 @@ async def list_reporting(door: RestDoor, query: PartQuery) -> ReportingList:
         for node, answer in answers.items()
         for each in answer.clients
     ]
-    return ReportingList(*part_of(rows, query, _text, ReportingRow.__struct_fields__), silent)
+    return ReportingList(*part_of(rows, query, _reporter_text, ReportingRow.__struct_fields__), silent)
 
 
-def _text(row: ReportingRow) -> str:
+def _reporter_text(row: ReportingRow) -> str:
     return f"{row.client} {row.software} {row.user} {row.instance} n{row.node}"
 
 
-async def show_metrics(door: RestDoor, query: Nothing, *, instance: str) -> MetricsOfClient:
+async def show_metrics(door: RestContext, query: NoQuery, *, instance: str) -> MetricsOfClient:
     """Return the metrics that a client has reported."""
     answers, _ = await ask_all(door, ClientMetricsRequest(instance), ClientMetricsResponse)
     found = [(each.age_s, node, each) for node, answer in answers.items() for each in answer.clients]

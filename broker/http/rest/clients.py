@@ -8,9 +8,9 @@ from ottla.protocol.clients import ConnectedClient, ListClientsRequest, ListClie
 
 from .all_nodes import ask_all
 from .answers import Unanswered
-from .door import RestDoor
+from .door import RestContext
 from .lists import PartQuery, part_of
-from .traffic import Counted, Place
+from .traffic import ConnectionKey, TrafficSample
 
 
 class ClientRow(msgspec.Struct, kw_only=True):
@@ -43,25 +43,26 @@ class ClientList(msgspec.Struct):
     unanswered: list[Unanswered]
 
 
-def _text(row: ClientRow) -> str:
+def _client_text(row: ClientRow) -> str:
     return f"{row.user} {row.client} {row.software} {row.address} n{row.node} {row.port}"
 
 
-async def list_clients(door: RestDoor, query: PartQuery) -> ClientList:
+async def list_clients(door: RestContext, query: PartQuery) -> ClientList:
     """List the clients that are connected to any node. HTTP clients are, while a request is answered."""
     answers, silent = await ask_all(door, ListClientsRequest(), ListClientsResponse)
-    found: dict[Place, ConnectedClient] = {
+    found: dict[ConnectionKey, ConnectedClient] = {
         (broker, client.address): client for broker, answer in answers.items() for client in answer.clients
     }
     counted = {
-        place: Counted(client.received_bytes, client.sent_bytes, client.requests) for place, client in found.items()
+        place: TrafficSample(client.received_bytes, client.sent_bytes, client.requests)
+        for place, client in found.items()
     }
     rates = door.traffic.rates(asyncio.get_running_loop().time(), counted)
-    rows = [_row(place, client, rates.get(place, Counted())) for place, client in found.items()]
-    return ClientList(*part_of(rows, query, _text, ClientRow.__struct_fields__), silent)
+    rows = [_row(place, client, rates.get(place, TrafficSample())) for place, client in found.items()]
+    return ClientList(*part_of(rows, query, _client_text, ClientRow.__struct_fields__), silent)
 
 
-def _row(place: Place, client: ConnectedClient, rate: Counted) -> ClientRow:
+def _row(place: ConnectionKey, client: ConnectedClient, rate: TrafficSample) -> ClientRow:
     return ClientRow(
         user=client.principal.removeprefix("User:"),
         client=client.client_id,

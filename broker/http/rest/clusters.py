@@ -9,16 +9,16 @@ from ottla.raft.metadata.image import MetadataImage
 
 from ..logins.entrance import current_caller
 from .answers import ClusterState, Finding, NodeRow, PartitionCounts, QuorumState, Unanswered
-from .door import RestDoor
+from .door import RestContext
 
 PROBLEMS_MAX = 50
 
 
-class Nothing(msgspec.Struct, forbid_unknown_fields=True):
+class NoQuery(msgspec.Struct, forbid_unknown_fields=True):
     """A request without parameters."""
 
 
-async def show_cluster(door: RestDoor, query: Nothing) -> ClusterState:
+async def show_cluster(door: RestContext, query: NoQuery) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
     around = door.around
     described, now = await (await door.admin()).describe_cluster(), await around.figures.now()

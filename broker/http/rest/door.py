@@ -10,23 +10,23 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ..logins.entrance import current_caller
-from .figures import ClusterFigures
+from .figures import ClusterMetrics
 from .followed import FollowedTopics
-from .traffic import TrafficLooks
+from .traffic import TrafficSamples
 
 StateT = TypeVar("StateT")
 
 
-class Surroundings(NamedTuple):
+class NodeContext(NamedTuple):
     """The parts of the node that do not depend on the caller."""
 
     cluster_id: str
     image: Callable[[], MetadataImage]
     voters: Callable[[], frozenset[int]]
-    figures: ClusterFigures
+    figures: ClusterMetrics
 
 
-class RestDoor:
+class RestContext:
     """``client`` returns a client that sends requests in the caller's name, so that the nodes check permissions.
 
     ``new_client`` makes another one of this kind, which must be closed after its use.
@@ -36,12 +36,12 @@ class RestDoor:
         self,
         client: Callable[[], Awaitable[Client]],
         new_client: Callable[[], Client],
-        surroundings: Surroundings,
+        surroundings: NodeContext,
     ) -> None:
         self._client = client
         self.new_client = new_client
         self.around = surroundings
-        self.traffic = TrafficLooks()
+        self.traffic = TrafficSamples()
         self._followed = FollowedTopics()
 
     async def admin(self) -> Admin:

@@ -11,7 +11,7 @@ Families = Mapping[str, Mapping[str, int]]
 """Values by the name of the metric, and by its encoded labels."""
 
 
-class TopicFigures:
+class TopicSample:
     """The sums of one topic."""
 
     __slots__ = ("bytes", "bytes_in", "groups", "records", "records_in")
@@ -21,11 +21,11 @@ class TopicFigures:
         self.groups: dict[str, int] = {}
 
 
-class Look(NamedTuple):
+class ClusterSample(NamedTuple):
     """All figures at one time. ``unanswered`` has the reason for each node that is missing."""
 
     at_s: float
-    topics: Mapping[str, TopicFigures]
+    topics: Mapping[str, TopicSample]
     bytes_out: int
     unanswered: Mapping[int, str]
 
@@ -45,13 +45,13 @@ def _split(text: str) -> list[str]:
     return [part.replace("\1", '\\"').replace("\0", "\\\\") for part in parts]
 
 
-def look_at(families: Families, at_s: float, unanswered: Mapping[int, str]) -> Look:
+def look_at(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
     """Sum the figures by topic."""
-    topics: dict[str, TopicFigures] = {}
+    topics: dict[str, TopicSample] = {}
 
-    def sums(family: str) -> "list[tuple[TopicFigures, int]]":
+    def sums(family: str) -> "list[tuple[TopicSample, int]]":
         return [
-            (topics.setdefault(labels.split('"', 2)[1], TopicFigures()), value)
+            (topics.setdefault(labels.split('"', 2)[1], TopicSample()), value)
             for labels, value in families.get(family, {}).items()
         ]
 
@@ -67,22 +67,22 @@ def look_at(families: Families, at_s: float, unanswered: Mapping[int, str]) -> L
         figures.bytes_in += value
     for labels, value in families.get("kafka_consumergroup_lag_sum", {}).items():
         group, topic = _labels(labels)
-        topics.setdefault(topic, TopicFigures()).groups[group] = value
+        topics.setdefault(topic, TopicSample()).groups[group] = value
     bytes_out = sum(families.get("kafka_server_brokertopicmetrics_bytesout_total", {}).values())
-    return Look(at_s, topics, bytes_out, unanswered)
+    return ClusterSample(at_s, topics, bytes_out, unanswered)
 
 
-class ClusterFigures:
+class ClusterMetrics:
     """The last two looks. ``ask`` returns the figures of all nodes, and the reason for each node that is missing."""
 
     def __init__(self, ask: Callable[[], Awaitable[tuple[Families, Mapping[int, str]]]], clock: Clock) -> None:
         self._ask = ask
         self._clock = clock
-        self._last: Look | None = None
-        self.before: Look | None = None
-        self._looking: asyncio.Task[Look] | None = None
+        self._last: ClusterSample | None = None
+        self.before: ClusterSample | None = None
+        self._looking: asyncio.Task[ClusterSample] | None = None
 
-    async def now(self) -> Look:
+    async def now(self) -> ClusterSample:
         """Return the newest figures."""
         if self._last is not None and self._clock.monotonic() - self._last.at_s < FRESH_S:
             return self._last
@@ -90,7 +90,7 @@ class ClusterFigures:
             self._looking = asyncio.create_task(self._look(), name="cluster-figures")
         return await asyncio.shield(self._looking)
 
-    async def _look(self) -> Look:
+    async def _look(self) -> ClusterSample:
         try:
             families, unanswered = await self._ask()
             self.before, self._last = self._last, look_at(families, self._clock.monotonic(), unanswered)
@@ -98,7 +98,7 @@ class ClusterFigures:
         finally:
             self._looking = None
 
-    def rate(self, now: Look, value: Callable[[Look], int | None]) -> float | None:
+    def rate(self, now: ClusterSample, value: Callable[[ClusterSample], int | None]) -> float | None:
         """Return how much ``value`` grew a second since the look before. None: it is not known, or began anew."""
         if self.before is None or now.at_s <= self.before.at_s:
             return None

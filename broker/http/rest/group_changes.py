@@ -3,11 +3,11 @@
 from ottla.client.administration.offset_targets import SetTo
 
 from .answers import Done, OffsetMove, OffsetMoves, SeekTo
-from .door import RestDoor
+from .door import RestContext
 from .topics import DryRun
 
 
-async def seek(door: RestDoor, query: DryRun, body: SeekTo, *, group: str) -> OffsetMoves:
+async def seek(door: RestContext, query: DryRun, body: SeekTo, *, group: str) -> OffsetMoves:
     """Set the committed offsets of a group without members. With ``dry_run``, only show what would change."""
     to: SetTo
     if isinstance(body.to, dict):
@@ -32,7 +32,7 @@ def _number(text: str) -> int:
     return int(text)
 
 
-async def delete_group(door: RestDoor, query: DryRun, *, group: str) -> Done:
+async def delete_group(door: RestContext, query: DryRun, *, group: str) -> Done:
     """Delete a group without members, with its committed offsets."""
     await (await door.admin()).delete_group(group, validate_only=query.dry_run)
     return Done(not query.dry_run)

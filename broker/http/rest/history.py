@@ -6,11 +6,11 @@ from typing import Annotated
 import msgspec
 
 from ottla.log.model import BrokerId
-from ottla.protocol.records import HistoryRequest, HistoryResponse
+from ottla.protocol.nodes import HistoryRequest, HistoryResponse
 
 from .all_nodes import ask_all
 from .answers import Unanswered
-from .door import RestDoor
+from .door import RestContext
 
 STEPS_A_MINUTE = 12
 HIGHEST = frozenset({"produce_p99_ms", "cpu", "under_replicated"})
@@ -37,7 +37,7 @@ class Figures(msgspec.Struct, kw_only=True):
     unanswered: list[Unanswered]
 
 
-async def show_history(door: RestDoor, query: HistoryQuery) -> Figures:
+async def show_history(door: RestContext, query: HistoryQuery) -> Figures:
     """Return the figures of the last minutes: of the cluster, a node or a topic."""
     asked = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
     answers, silent = await ask_all(door, asked, HistoryResponse, query.node)

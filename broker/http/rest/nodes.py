@@ -1,19 +1,19 @@
 """Changes of nodes: whether one leads partitions."""
 
 from .answers import Done
-from .clusters import Nothing
-from .door import RestDoor
+from .clusters import NoQuery
+from .door import RestContext
 
 NODE_MAX = (1 << 31) - 1
 
 
-async def drain(door: RestDoor, query: Nothing, *, node: str) -> Done:
+async def drain(door: RestContext, query: NoQuery, *, node: str) -> Done:
     """Move all leaderships off a node, for example before it is stopped for long."""
     await (await door.admin()).drain_node(_number(node))
     return Done(True)
 
 
-async def undrain(door: RestDoor, query: Nothing, *, node: str) -> Done:
+async def undrain(door: RestContext, query: NoQuery, *, node: str) -> Done:
     """Let a drained node lead again."""
     await (await door.admin()).undrain_node(_number(node))
     return Done(True)

@@ -8,12 +8,12 @@ from ottla.protocol.error_codes import ErrorCode
 
 from .access_answers import QuotaLimits, QuotaList, QuotaRow
 from .answers import Done
-from .clusters import Nothing
-from .door import RestDoor
+from .clusters import NoQuery
+from .door import RestContext
 from .lists import PartQuery, part_of
 
 
-class OfWhom(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+class QuotaEntityQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """For whom a quota is: a user, a client id, both, or an IP address."""
 
     user: str = ""
@@ -21,22 +21,22 @@ class OfWhom(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     ip: str = ""
 
 
-def _text(row: QuotaRow) -> str:
+def _quota_text(row: QuotaRow) -> str:
     return " ".join(
         f"{kind}={name}" for kind, name in (("user", row.user), ("client", row.client), ("ip", row.ip)) if name
     )
 
 
-async def list_quotas(door: RestDoor, query: PartQuery) -> QuotaList:
+async def list_quotas(door: RestContext, query: PartQuery) -> QuotaList:
     """List the quotas."""
     rows = [
         QuotaRow(user=quota.user, client=quota.client, ip=quota.ip, **{name: quota.limits.get(name) for name in NAMES})
         for quota in await (await door.admin()).list_quotas()
     ]
-    return QuotaList(*part_of(rows, query, _text, QuotaRow.__struct_fields__))
+    return QuotaList(*part_of(rows, query, _quota_text, QuotaRow.__struct_fields__))
 
 
-async def set_quota(door: RestDoor, query: Nothing, body: QuotaLimits) -> Done:
+async def set_quota(door: RestContext, query: NoQuery, body: QuotaLimits) -> Done:
     """Set or remove limits of a user, a client id, both, or an IP address."""
     limits = {name: limit for name in NAMES if (limit := getattr(body, name)) is not msgspec.UNSET}
     if not limits:
@@ -45,7 +45,7 @@ async def set_quota(door: RestDoor, query: Nothing, body: QuotaLimits) -> Done:
     return Done(True)
 
 
-async def remove_quota(door: RestDoor, query: OfWhom) -> Done:
+async def remove_quota(door: RestContext, query: QuotaEntityQuery) -> Done:
     """Remove all limits of a user, a client id, both, or an IP address."""
     admin, wanted = await door.admin(), (query.user or None, query.client or None, query.ip or None)
     found = next((quota for quota in await admin.list_quotas() if (quota.user, quota.client, quota.ip) == wanted), None)

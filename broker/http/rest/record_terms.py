@@ -8,8 +8,8 @@ from typing import Any
 
 from ottla.client.consumer import ConsumerRecord
 
-Test = Callable[[ConsumerRecord], bool]
-Parts = Iterable[bytes | None]
+RecordPredicate = Callable[[ConsumerRecord], bool]
+SearchedFields = Iterable[bytes | None]
 _TERM = re.compile(r'(?:(key|header:[^=\s"]+|\.[^=\s"]+)=)?("(?:[^"\\]|\\.)*"|[^\s"]+)(?=\s|$)')
 FIND_MAX = 1_000
 
@@ -17,7 +17,7 @@ FIND_MAX = 1_000
 class Terms:
     """All terms of a search. ``texts`` are those that may be anywhere, in lower case."""
 
-    def __init__(self, tests: list[Test], texts: list[bytes]) -> None:
+    def __init__(self, tests: list[RecordPredicate], texts: list[bytes]) -> None:
         self._tests = tests
         self._texts = texts
 
@@ -25,7 +25,7 @@ class Terms:
         """Return whether a record has all of them."""
         return all(test(record) for test in self._tests)
 
-    def may_fit(self, keys: Parts, values: Parts, headers: Iterable[object]) -> bool:
+    def may_fit(self, keys: SearchedFields, values: SearchedFields, headers: Iterable[object]) -> bool:
         """Return False if no record with these has the texts. This takes a fraction of the time of the tests."""
         if not self._texts or any(headers):
             return True
@@ -35,7 +35,7 @@ class Terms:
 
 def read_terms(find: str) -> Terms:
     """Return the terms of a search. Raises ValueError."""
-    text, at, tests, texts = find.strip(), 0, list[Test](), list[bytes]()
+    text, at, tests, texts = find.strip(), 0, list[RecordPredicate](), list[bytes]()
     if not text or len(text) > FIND_MAX:
         raise ValueError(f"find has {len(text)} characters, not 1 to {FIND_MAX}")
     while at < len(text):
@@ -59,7 +59,7 @@ def _unquoted(text: str) -> str:
         raise ValueError(f"{text[:30]} is no JSON text") from None
 
 
-def _test(place: str | None, wanted: str) -> Test:
+def _test(place: str | None, wanted: str) -> RecordPredicate:
     if place is None:
         return partial(_has_text, wanted.encode().lower())
     if place == "key":

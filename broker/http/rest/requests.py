@@ -7,7 +7,7 @@ from aiohttp import web
 
 from ..memory import read_body
 from ..problem import problem
-from .door import RestDoor
+from .door import RestContext
 from .table import BY_ROUTE, document
 
 BODY_BYTES_MAX = 1 << 20
@@ -17,7 +17,7 @@ COMPRESSED_AT_ONCE = 64 << 10
 _OPENAPI = "/openapi.json"
 
 
-async def answer(door: RestDoor, request: web.Request) -> web.Response:
+async def answer(door: RestContext, request: web.Request) -> web.Response:
     """Answer any request of the table."""
     resource = request.match_info.route.resource
     assert resource is not None

@@ -16,7 +16,7 @@ from ottla.client.consumer import Consumer, ConsumerRecord
 from ..memory import DecodedBatches, request_memory
 from ..record_json import show_record
 from ..short_records import shorten
-from .door import RestDoor
+from .door import RestContext
 from .record_terms import Terms, read_terms
 
 TIME_S = 2.0
@@ -61,7 +61,7 @@ class Found(msgspec.Struct):
     unreadable: int = 0
 
 
-async def search(door: RestDoor, query: SearchQuery, *, topic: str) -> Found:
+async def search(door: RestContext, query: SearchQuery, *, topic: str) -> Found:
     """Search the records of a topic, the newest ones first."""
     if not 1 <= query.limit <= FOUND_MAX or query.cut < 1:
         raise ValueError(f"limit={query.limit}, cut={query.cut}: use 1 to {FOUND_MAX}, and at least 1")

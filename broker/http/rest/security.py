@@ -9,11 +9,11 @@ from ottla.client.administration.remedies import by_client, refused_row
 
 from .access_answers import Mode, RefusalList, RefusedClient, SecurityState
 from .answers import Done, Unanswered
-from .clusters import Nothing
-from .door import RestDoor
+from .clusters import NoQuery
+from .door import RestContext
 
 
-async def show_security(door: RestDoor, query: Nothing) -> SecurityState:
+async def show_security(door: RestContext, query: NoQuery) -> SecurityState:
     """Return the security mode, and how many users and tokens there are."""
     admin = await door.admin()
     users, tokens = await admin.list_users(), await admin.list_tokens()
@@ -26,7 +26,7 @@ async def show_security(door: RestDoor, query: Nothing) -> SecurityState:
     )
 
 
-async def set_mode(door: RestDoor, query: Nothing, body: Mode) -> Done:
+async def set_mode(door: RestContext, query: NoQuery, body: Mode) -> Done:
     """Set the security mode. Mode "on" is refused if it would refuse clients that are served now."""
     admin = await door.admin()
     if body.mode == "on" and not body.force:
@@ -37,7 +37,7 @@ async def set_mode(door: RestDoor, query: Nothing, body: Mode) -> Done:
     return Done(True)
 
 
-async def list_refusals(door: RestDoor, query: Nothing) -> RefusalList:
+async def list_refusals(door: RestContext, query: NoQuery) -> RefusalList:
     """List the clients that mode "on" would refuse, as mode "trial" notes them."""
     found = await (await door.admin()).list_refusals()
     return RefusalList(
@@ -47,7 +47,7 @@ async def list_refusals(door: RestDoor, query: Nothing) -> RefusalList:
     )
 
 
-async def forget_refusals(door: RestDoor, query: Nothing) -> Done:
+async def forget_refusals(door: RestContext, query: NoQuery) -> Done:
     """Begin the list of clients that mode "on" would refuse anew."""
     await (await door.admin()).list_refusals(forget=True)
     return Done(True)

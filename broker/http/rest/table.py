@@ -49,7 +49,7 @@ from .answers import (
 )
 from .client_metrics import MetricsOfClient, ReportingList
 from .clients import ClientList
-from .clusters import Nothing
+from .clusters import NoQuery
 from .history import Figures, HistoryQuery
 from .lists import ListQuery, PartQuery
 from .programs import applications, connectors
@@ -83,16 +83,16 @@ class Route(NamedTuple):
 
 TOPIC, GROUP, CONNECTOR = "/v1/topics/{topic}", "/v1/groups/{group}", "/v1/connectors/{connector}"
 TABLE: tuple[Route, ...] = (
-    Route("GET", "/v1/cluster", clusters.show_cluster, Nothing, None, ClusterState),
+    Route("GET", "/v1/cluster", clusters.show_cluster, NoQuery, None, ClusterState),
     Route("GET", "/v1/history", history.show_history, HistoryQuery, None, Figures),
-    Route("POST", "/v1/nodes/{node}/drain", nodes.drain, Nothing, None, Done),
-    Route("POST", "/v1/nodes/{node}/undrain", nodes.undrain, Nothing, None, Done),
+    Route("POST", "/v1/nodes/{node}/drain", nodes.drain, NoQuery, None, Done),
+    Route("POST", "/v1/nodes/{node}/undrain", nodes.undrain, NoQuery, None, Done),
     Route("GET", "/v1/topics", topics.list_topics, ListQuery, None, TopicList),
-    Route("POST", "/v1/topics", topics.create_topic, Nothing, NewTopic, TopicState),
-    Route("GET", TOPIC, topics.show_topic, Nothing, None, TopicState),
+    Route("POST", "/v1/topics", topics.create_topic, NoQuery, NewTopic, TopicState),
+    Route("GET", TOPIC, topics.show_topic, NoQuery, None, TopicState),
     Route("DELETE", TOPIC, topics.delete_topic, DryRun, None, Done),
     Route("PATCH", f"{TOPIC}/configs", topics.change_settings, DryRun, SettingChanges, Done),
-    Route("POST", f"{TOPIC}/partitions", topics.add_partitions, Nothing, MorePartitions, TopicState),
+    Route("POST", f"{TOPIC}/partitions", topics.add_partitions, NoQuery, MorePartitions, TopicState),
     Route("GET", f"{TOPIC}/search", search.search, SearchQuery, None, Found),
     Route("DELETE", GROUP, group_changes.delete_group, DryRun, None, Done),
     Route("POST", f"{GROUP}/offsets", group_changes.seek, DryRun, SeekTo, OffsetMoves),
@@ -105,28 +105,28 @@ TABLE: tuple[Route, ...] = (
     Route("POST", f"{CONNECTOR}/stop", connectors.stop, OfWorkers, None, Done),
     Route("POST", f"{CONNECTOR}/restart", connectors.restart, OfWorkers, None, Done),
     Route("GET", "/v1/streams", applications.list_applications, PartQuery, None, ApplicationList),
-    Route("GET", "/v1/streams/{application}", applications.show_application, Nothing, None, ApplicationState),
+    Route("GET", "/v1/streams/{application}", applications.show_application, NoQuery, None, ApplicationState),
     Route("GET", "/v1/clients", clients.list_clients, PartQuery, None, ClientList),
     Route("GET", "/v1/client-metrics", client_metrics.list_reporting, PartQuery, None, ReportingList),
-    Route("GET", "/v1/client-metrics/{instance}", client_metrics.show_metrics, Nothing, None, MetricsOfClient),
-    Route("GET", "/v1/security", security.show_security, Nothing, None, SecurityState),
-    Route("POST", "/v1/security", security.set_mode, Nothing, Mode, Done),
-    Route("GET", "/v1/refusals", security.list_refusals, Nothing, None, RefusalList),
-    Route("DELETE", "/v1/refusals", security.forget_refusals, Nothing, None, Done),
+    Route("GET", "/v1/client-metrics/{instance}", client_metrics.show_metrics, NoQuery, None, MetricsOfClient),
+    Route("GET", "/v1/security", security.show_security, NoQuery, None, SecurityState),
+    Route("POST", "/v1/security", security.set_mode, NoQuery, Mode, Done),
+    Route("GET", "/v1/refusals", security.list_refusals, NoQuery, None, RefusalList),
+    Route("DELETE", "/v1/refusals", security.forget_refusals, NoQuery, None, Done),
     Route("GET", "/v1/users", users.list_users, PartQuery, None, UserList),
-    Route("POST", "/v1/users", users.add_user, Nothing, NewUser, Done),
-    Route("PATCH", "/v1/users/{user}", users.change_user, Nothing, UserChanges, Done),
-    Route("DELETE", "/v1/users/{user}", users.remove_user, Nothing, None, Done),
+    Route("POST", "/v1/users", users.add_user, NoQuery, NewUser, Done),
+    Route("PATCH", "/v1/users/{user}", users.change_user, NoQuery, UserChanges, Done),
+    Route("DELETE", "/v1/users/{user}", users.remove_user, NoQuery, None, Done),
     Route("GET", "/v1/tokens", users.list_tokens, PartQuery, None, TokenList),
-    Route("POST", "/v1/tokens", users.add_token, Nothing, NewToken, NewSecret),
-    Route("DELETE", "/v1/tokens/{token}", users.remove_token, Nothing, None, Done),
+    Route("POST", "/v1/tokens", users.add_token, NoQuery, NewToken, NewSecret),
+    Route("DELETE", "/v1/tokens/{token}", users.remove_token, NoQuery, None, Done),
     Route("GET", "/v1/acls", acls.list_acls, acls.AclQuery, None, AclList),
-    Route("POST", "/v1/acls", acls.grant, Nothing, NewAcls, Entries),
+    Route("POST", "/v1/acls", acls.grant, NoQuery, NewAcls, Entries),
     Route("DELETE", "/v1/acls", acls.revoke, acls.Revoked, None, Entries),
     Route("GET", "/v1/acls/test", acls.test_acl, acls.Question, None, AclDecision),
     Route("GET", "/v1/quotas", quotas.list_quotas, PartQuery, None, QuotaList),
-    Route("POST", "/v1/quotas", quotas.set_quota, Nothing, QuotaLimits, Done),
-    Route("DELETE", "/v1/quotas", quotas.remove_quota, quotas.OfWhom, None, Done),
+    Route("POST", "/v1/quotas", quotas.set_quota, NoQuery, QuotaLimits, Done),
+    Route("DELETE", "/v1/quotas", quotas.remove_quota, quotas.QuotaEntityQuery, None, Done),
 )
 BY_ROUTE = {(route.method, route.path): route for route in TABLE}
 

@@ -19,9 +19,9 @@ from .answers import (
     TopicState,
     Unanswered,
 )
-from .clusters import Nothing
-from .door import RestDoor
-from .figures import Look, TopicFigures
+from .clusters import NoQuery
+from .door import RestContext
+from .figures import ClusterSample, TopicSample
 from .lists import ListQuery, part_of
 
 SORTS = (
@@ -44,7 +44,7 @@ class _Row(TopicRow, kw_only=True):
         return sum(each.lag for each in self.groups)
 
 
-async def list_topics(door: RestDoor, query: ListQuery) -> TopicList:
+async def list_topics(door: RestContext, query: ListQuery) -> TopicList:
     """List topics with their figures. One look at each node is enough for all of them."""
     now = await door.around.figures.now()
     topics = [
@@ -57,10 +57,10 @@ async def list_topics(door: RestDoor, query: ListQuery) -> TopicList:
     return TopicList(list(rows), total, following, silent)
 
 
-def _row(door: RestDoor, now: Look, topic: Topic) -> _Row:
+def _row(door: RestContext, now: ClusterSample, topic: Topic) -> _Row:
     found, rate, name = now.topics.get(topic.name), door.around.figures.rate, topic.name
 
-    def of(look: Look) -> TopicFigures | None:
+    def of(look: ClusterSample) -> TopicSample | None:
         return look.topics.get(name)
 
     return _Row(
@@ -77,12 +77,12 @@ def _row(door: RestDoor, now: Look, topic: Topic) -> _Row:
     )
 
 
-def _groups(door: RestDoor, found: TopicFigures | None) -> list[GroupLag]:
+def _groups(door: RestContext, found: TopicSample | None) -> list[GroupLag]:
     lags = sorted(({} if found is None else found.groups).items(), key=lambda each: (-each[1], each[0]))
     return [GroupLag(group, lag) for group, lag in lags if door.may_see("group", group)]
 
 
-async def show_topic(door: RestDoor, query: Nothing, *, topic: str) -> TopicState:
+async def show_topic(door: RestContext, query: NoQuery, *, topic: str) -> TopicState:
     """Return one topic with its partitions, and its settings if the caller may see them."""
     admin = await door.admin()
     described = await admin.describe_topic(topic, current=True)
@@ -118,25 +118,25 @@ def _partition(described: PartitionDescription) -> PartitionRow:
     )
 
 
-async def create_topic(door: RestDoor, query: Nothing, body: NewTopic) -> TopicState:
+async def create_topic(door: RestContext, query: NoQuery, body: NewTopic) -> TopicState:
     """Create a topic, and return it."""
     await (await door.admin()).create_topic(body.topic, body.partitions, body.replicas, body.configs)
     return await show_topic(door, query, topic=body.topic)
 
 
-async def delete_topic(door: RestDoor, query: DryRun, *, topic: str) -> Done:
+async def delete_topic(door: RestContext, query: DryRun, *, topic: str) -> Done:
     """Delete a topic with all its records."""
     await (await door.admin()).delete_topic(topic, validate_only=query.dry_run)
     return Done(not query.dry_run)
 
 
-async def change_settings(door: RestDoor, query: DryRun, body: SettingChanges, *, topic: str) -> Done:
+async def change_settings(door: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> Done:
     """Change settings of a topic."""
     await (await door.admin()).alter_topic_config(topic, body.configs, validate_only=query.dry_run)
     return Done(not query.dry_run)
 
 
-async def add_partitions(door: RestDoor, query: Nothing, body: MorePartitions, *, topic: str) -> TopicState:
+async def add_partitions(door: RestContext, query: NoQuery, body: MorePartitions, *, topic: str) -> TopicState:
     """Raise the number of partitions. Keys map to other partitions from then on."""
     await (await door.admin()).grow_topic(topic, body.total)
     return await show_topic(door, query, topic=topic)

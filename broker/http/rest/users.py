@@ -11,12 +11,12 @@ from ...security.access import is_private
 from ..logins.entrance import TLS_REQUIRED, current_caller
 from .access_answers import NewSecret, NewToken, NewUser, TokenList, TokenRow, UserChanges, UserList, UserRow
 from .answers import Done
-from .clusters import Nothing
-from .door import RestDoor
+from .clusters import NoQuery
+from .door import RestContext
 from .lists import PartQuery, part_of
 
 
-async def list_users(door: RestDoor, query: PartQuery) -> UserList:
+async def list_users(door: RestContext, query: PartQuery) -> UserList:
     """List the users that can log in."""
     rows = [
         UserRow(user=user.name, is_super=user.is_super, mechanisms=[mechanism for mechanism, _ in user.mechanisms])
@@ -25,14 +25,14 @@ async def list_users(door: RestDoor, query: PartQuery) -> UserList:
     return UserList(*part_of(rows, query, lambda row: row.user, ("user",)))
 
 
-async def add_user(door: RestDoor, query: Nothing, body: NewUser) -> Done:
+async def add_user(door: RestContext, query: NoQuery, body: NewUser) -> Done:
     """Add a user."""
     _check_nobody_reads_this()
     await (await door.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
 
-async def change_user(door: RestDoor, query: Nothing, body: UserChanges, *, user: str) -> Done:
+async def change_user(door: RestContext, query: NoQuery, body: UserChanges, *, user: str) -> Done:
     """Change a user's password, or whether it is a super user."""
     if body.password is None and body.is_super is None:
         raise ValueError("name a password, or whether the user is a super user")
@@ -43,13 +43,13 @@ async def change_user(door: RestDoor, query: Nothing, body: UserChanges, *, user
     return Done(True)
 
 
-async def remove_user(door: RestDoor, query: Nothing, *, user: str) -> Done:
+async def remove_user(door: RestContext, query: NoQuery, *, user: str) -> Done:
     """Remove a user. The ACL entries for this name remain."""
     await (await door.admin()).remove_user(user)
     return Done(True)
 
 
-async def list_tokens(door: RestDoor, query: PartQuery) -> TokenList:
+async def list_tokens(door: RestContext, query: PartQuery) -> TokenList:
     """List the tokens with which programs log in."""
     rows = [
         TokenRow(
@@ -62,14 +62,14 @@ async def list_tokens(door: RestDoor, query: PartQuery) -> TokenList:
     return TokenList(*part_of(rows, query, lambda row: f"{row.user} {row.token}", ("user", "expires")))
 
 
-async def add_token(door: RestDoor, query: Nothing, body: NewToken) -> NewSecret:
+async def add_token(door: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
     """Make a token, and return it. Nobody can find it out later."""
     _check_nobody_reads_this()
     secret = await (await door.admin()).add_token(body.user, expires_s=body.expires_s)
     return NewSecret(secret, id_of_token(secret))
 
 
-async def remove_token(door: RestDoor, query: Nothing, *, token: str) -> Done:
+async def remove_token(door: RestContext, query: NoQuery, *, token: str) -> Done:
     """Remove the token with this id."""
     await (await door.admin()).remove_token(token)
     return Done(True)

@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.acls import AclEntry, AclFilter, Operation, PatternType, Permission, ResourceType
 
-from ...replication.replica import Refused
-from .entities import Entity
+from .entities import KafkaMessage
 
 RESOURCE_TYPES: dict[int, ResourceType] = {
     2: "topic",
@@ -41,8 +41,8 @@ _MATCH = 2
 _NumberedT = TypeVar("_NumberedT")
 
 
-def entry_of(creation: Entity) -> AclEntry:
-    """Return the entry that CreateAcls names. Raises Refused: INVALID_REQUEST."""
+def entry_of(creation: KafkaMessage) -> AclEntry:
+    """Return the entry that CreateAcls names. Raises ApiError: INVALID_REQUEST."""
     return AclEntry(
         _named(RESOURCE_TYPES, creation.resource_type, "resource type"),
         creation.resource_name,
@@ -54,8 +54,8 @@ def entry_of(creation: Entity) -> AclEntry:
     )
 
 
-def filter_of(wanted: Entity) -> AclFilter:
-    """Return a filter of DescribeAcls or DeleteAcls. Raises Refused: INVALID_REQUEST."""
+def filter_of(wanted: KafkaMessage) -> AclFilter:
+    """Return a filter of DescribeAcls or DeleteAcls. Raises ApiError: INVALID_REQUEST."""
     pattern = wanted.pattern_type_filter
     return AclFilter(
         _named_or_any(RESOURCE_TYPES, wanted.resource_type_filter, "resource type"),
@@ -87,7 +87,7 @@ _NUMBERS_OF_OPERATIONS = {name: number for number, name in OPERATIONS.items()}
 
 def _named(names: Mapping[int, _NumberedT], number: int, what: str) -> _NumberedT:
     if number not in names:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{number} is no {what} of an ACL entry")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{number} is no {what} of an ACL entry")
     return names[number]
 
 

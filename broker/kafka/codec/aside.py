@@ -10,7 +10,7 @@ LARGE_ANSWER_ELEMENTS = 500
 """Larger requests or responses take more than a few milliseconds."""
 
 
-class RunAside(Protocol):
+class RunInExecutor(Protocol):
     """Runs a call in the listener's thread."""
 
     def __call__(self, call: Callable[[], T], /) -> Awaitable[T]:

@@ -16,14 +16,14 @@ from uuid import UUID
 from ottla.log.model import TopicId
 
 from ..versions import OF_WHOLE_GROUPS, ApiKey
-from .schema_reader import ELEMENTS_MAX, GROUP_ELEMENTS_MAX, BoundedCursor, Read, reader_of
-from .schema_writer import Output, Write, writer_of
+from .schema_reader import ELEMENTS_MAX, GROUP_ELEMENTS_MAX, BoundedCursor, FieldReader, reader_of
+from .schema_writer import EncodedResponse, FieldWriter, writer_of
 from .wire import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of, with_errors
 
-Entity = Any
+KafkaMessage = Any
 """An instance of one of kio's classes."""
-Fields = Mapping[str, Any]
-Answer = Fields | Callable[[], Fields]
+ResponseFields = Mapping[str, Any]
+HandlerResponse = ResponseFields | Callable[[], ResponseFields]
 """The fields of a response, or a function that builds them. It runs in the listener's thread, so it reads no state."""
 
 NOT_THROTTLED = timedelta(0)
@@ -50,7 +50,7 @@ def load(key: ApiKey, version: int) -> None:
     _loaded.add((key, version))
 
 
-def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None = None) -> Entity:
+def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None = None) -> KafkaMessage:
     """Decode a request's body. ``elements_max`` is the limit of its elements, or None for the usual one.
 
     Extra bytes after it are ignored, as in Kafka, since some clients send them. Raises Malformed.
@@ -65,14 +65,14 @@ def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None
         raise Malformed(f"the {key.name} request of version {version} is invalid: {error}") from error
 
 
-def encode(key: ApiKey, version: int, answer: Fields) -> bytes:
+def encode(key: ApiKey, version: int, answer: ResponseFields) -> bytes:
     """Encode the response's body."""
-    out = Output()
+    out = EncodedResponse()
     _writer(key, version)(out, answer)
     return with_errors(bytes(out), out.errors)
 
 
-def field(entity: Entity, name: str, default: Any = None) -> Any:
+def field(entity: KafkaMessage, name: str, default: Any = None) -> Any:
     """Return a field that only some versions of the request have."""
     return getattr(entity, name, default)
 
@@ -118,14 +118,14 @@ async def in_turns(elements: Iterable[T]) -> AsyncIterator[T]:
 
 
 @cache
-def _reader(key: ApiKey, version: int) -> Read:
+def _reader(key: ApiKey, version: int) -> FieldReader:
     from kio.index import load_request_schema
 
     return reader_of(load_request_schema(key, version))
 
 
 @cache
-def _writer(key: ApiKey, version: int) -> Write:
+def _writer(key: ApiKey, version: int) -> FieldWriter:
     from kio.index import load_response_schema
 
     return writer_of(load_response_schema(key, version))

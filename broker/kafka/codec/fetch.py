@@ -18,25 +18,25 @@ from msgspec.structs import replace
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import AbortedRange, FetchResponse, FetchResult
+from ottla.protocol.fetch import AbortedRange, FetchResponse, FetchResult
 from ottla.raft.metadata.security.quotas import CONSUME
 
 from ...api.fetch import LongPolls
 from ...replication.replica_session import RESPONSE_BYTES_MAX
-from ..caller import Caller, Parts
+from ..caller import KafkaClient, ResponseBuffers
 from ..throttling import charge
-from ..versions import SERVED, ApiKey
+from ..versions import SUPPORTED_VERSIONS, ApiKey
 from ..view import BrokerView
-from .aside import LARGE_REQUEST_BYTES, RunAside
-from .fetch_request import TOPIC_IDS_SINCE, Asked, decode_fetch, topic_name
-from .header import Header, response_header
+from .aside import LARGE_REQUEST_BYTES, RunInExecutor
+from .fetch_request import TOPIC_IDS_SINCE, DecodedFetch, decode_fetch, topic_name
+from .header import RequestHeader, response_header
 from .leaders import current_leader, node_endpoints
 from .wire import INT16, INT32, INT64, NO_TAGS, count, size, uvarint, with_errors
 
 _FETCH_SESSION_ID_NOT_FOUND = 70
 _NULL_ARRAY = {False: INT32.pack(-1), True: b"\x00"}
 _EMPTY_ARRAY = {False: INT32.pack(0), True: b"\x01"}
-_FLEXIBLE_SINCE = SERVED[ApiKey.FETCH].flexible
+_FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.FETCH].flexible
 _THROTTLE_AND_NO_SESSION = struct.Struct(">i6x")
 _OFFSETS = struct.Struct(">ihqq")
 _OFFSETS_AND_LOG_START = struct.Struct(">ihqqq")
@@ -44,12 +44,12 @@ _OFFSETS_AND_LOG_START = struct.Struct(">ihqqq")
 
 async def fetch(
     view: BrokerView,
-    caller: Caller,
-    header: Header,
+    caller: KafkaClient,
+    header: RequestHeader,
     frame: memoryview,
-    run_aside: RunAside,
+    run_aside: RunInExecutor,
     polls: LongPolls,
-) -> Parts:
+) -> ResponseBuffers:
     """Answer a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
     key, version, correlation_id, _, body_at, _ = header
     read = partial(decode_fetch, frame, body_at, version, view.image.topics, RESPONSE_BYTES_MAX)
@@ -76,7 +76,7 @@ async def fetch(
     return await run_aside(write) if is_large else write()
 
 
-def _refused(view: BrokerView, caller: Caller, version: int, asked: Asked) -> frozenset[bytes]:
+def _refused(view: BrokerView, caller: KafkaClient, version: int, asked: DecodedFetch) -> frozenset[bytes]:
     """Return the labels of the topics that the client may not read."""
     names = {label: topic_name(view.image, label, version) for label in asked.labels}
     return frozenset(
@@ -85,7 +85,12 @@ def _refused(view: BrokerView, caller: Caller, version: int, asked: Asked) -> fr
 
 
 async def _fetch_permitted(
-    view: BrokerView, caller: Caller, version: int, asked: Asked, refused: frozenset[bytes], polls: LongPolls
+    view: BrokerView,
+    caller: KafkaClient,
+    version: int,
+    asked: DecodedFetch,
+    refused: frozenset[bytes],
+    polls: LongPolls,
 ) -> tuple[FetchResponse, Sequence[Content]]:
     """Fetch the topics that the client may read, and refuse the others."""
     wanted = asked.request.partitions
@@ -120,7 +125,7 @@ def encode_fetch(
     parts: Sequence[Content],
     end_tags: bytes,
     throttle_ms: int = 0,
-) -> Parts:
+) -> ResponseBuffers:
     """Return the whole response. ``labels`` has each partition's encoded topic, and ``parts`` has its records."""
     flexible = version >= _FLEXIBLE_SINCE
     topics: dict[bytes, list[int]] = {}
@@ -192,7 +197,7 @@ def _tags(result: FetchResult) -> bytes:
     return b"\x01" + diverging if leader == NO_TAGS else b"\x02" + diverging + leader[1:]
 
 
-def _refusal(header: Header, error: int) -> Parts:
+def _refusal(header: RequestHeader, error: int) -> ResponseBuffers:
     flexible = header.version >= _FLEXIBLE_SINCE
     head = response_header(header.key, header.version, header.correlation_id)
     body = INT32.pack(0) + INT16.pack(error) + INT32.pack(0) + count(0, flexible)

@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ottla.log.model import TopicId, new_tuple
-from ottla.protocol.records import FetchPartition, FetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.raft.metadata.image import MetadataImage, Topic
 
 from ..produce import NO_TOPIC
-from ..versions import SERVED, ApiKey
+from ..versions import SUPPORTED_VERSIONS, ApiKey
 from .schema_reader import BoundedCursor
 from .wire import NO_TOPIC_ID, Cursor, string, topic_id_of
 
@@ -25,12 +25,12 @@ TOPIC_IDS_SINCE = 13
 INT32_MAX = 2**31 - 1
 READ_COMMITTED = 1
 FULL_FETCH_EPOCHS = (-1, 0)
-_FLEXIBLE_SINCE = SERVED[ApiKey.FETCH].flexible
+_FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.FETCH].flexible
 _LIMITS = struct.Struct(">iiib")
 _LIMITS_AND_SESSION = struct.Struct(">iiibii")
 
 
-class Asked(NamedTuple):
+class DecodedFetch(NamedTuple):
     """A decoded Fetch request.
 
     ``labels`` has each partition's topic as the client named it, encoded for the response. ``is_incremental``
@@ -44,7 +44,7 @@ class Asked(NamedTuple):
 
 def decode_fetch(
     frame: memoryview, position: int, version: int, topics: Mapping[str, Topic], bytes_max: int = INT32_MAX
-) -> Asked:
+) -> DecodedFetch:
     """Decode the request from ``position`` on. Raises Malformed.
 
     ``bytes_max`` limits the size of the response. A topic with an unknown name gets an id that no topic has. Limits
@@ -74,7 +74,7 @@ def decode_fetch(
         committed=isolation == READ_COMMITTED,
         skips_empty=True,
     )
-    return new_tuple(Asked, (session_epoch not in FULL_FETCH_EPOCHS, request, labels))
+    return new_tuple(DecodedFetch, (session_epoch not in FULL_FETCH_EPOCHS, request, labels))
 
 
 def _topic(cursor: BoundedCursor, version: int, flexible: bool, topics: Mapping[str, Topic]) -> tuple[TopicId, bytes]:

@@ -24,11 +24,11 @@ SMALLEST_REQUEST = 10
 """Api key, version, correlation id and the length of the client id."""
 
 
-class SpokeHttp(Malformed):
+class HttpRequestDetected(Malformed):
     """The client sent HTTP to the Kafka port. It can get an HTTP error."""
 
 
-class FrameReader:
+class RequestFrameReader:
     """Splits the bytes of one connection into requests.
 
     All readers use the buffer ``shared``, but only between ``buffer`` and ``received``. No other reader may be called
@@ -141,7 +141,7 @@ class FrameReader:
         if self.bytes_min <= length <= self.bytes_max:
             return length
         if INT32.pack(length) in (b"GET ", b"POST", b"HEAD", b"PUT "):
-            raise SpokeHttp("this is the Kafka port, and the client sent HTTP")
+            raise HttpRequestDetected("this is the Kafka port, and the client sent HTTP")
         if INT32.pack(length)[:2] == b"\x16\x03":
             raise Malformed("the client uses TLS, which this port does not support")
         if self.shortens_produce and self.bytes_max < length <= REQUEST_BYTES_MAX:

@@ -1,29 +1,31 @@
-"""The topics of a Metadata request that the client may not see. They look alike, whether they exist or not."""
+"""The topics of a SchemaMetadata request that the client may not see. They look alike, whether they exist or not."""
 
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import MetadataResponse, TopicMetadata
+from ottla.protocol.metadata import MetadataResponse, TopicMetadata
 from ottla.raft.metadata.image import MetadataImage
 
-from ..caller import Caller
-from .metadata_request import AskedMetadata
+from ..caller import KafkaClient
+from .metadata_request import DecodedMetadata
 from .wire import topic_id_bytes
 
 
-class Hidden(NamedTuple):
+class UnauthorizedTopics(NamedTuple):
     """Topics that the client may not see, by name or by id, as it has asked for them."""
 
     names: tuple[str, ...] = ()
     ids: tuple[bytes, ...] = ()
 
 
-NOTHING_HIDDEN = Hidden()
+NOTHING_HIDDEN = UnauthorizedTopics()
 
 
-def permitted_topics(image: MetadataImage, caller: Caller, asked: AskedMetadata) -> tuple[tuple[str, ...], Hidden]:
+def permitted_topics(
+    image: MetadataImage, caller: KafkaClient, asked: DecodedMetadata
+) -> tuple[tuple[str, ...], UnauthorizedTopics]:
     """Return the names of the topics to describe, and the hidden ones that the client has asked for.
 
     A missing topic is only created for a client that may do this.
@@ -47,10 +49,10 @@ def permitted_topics(image: MetadataImage, caller: Caller, asked: AskedMetadata)
         if may and creates:
             may = caller.is_permitted("create", "topic", name, or_cluster=True)
         (names if may else hidden_names)[name] = None
-    return tuple(names), Hidden(tuple(hidden_names), tuple(hidden_ids))
+    return tuple(names), UnauthorizedTopics(tuple(hidden_names), tuple(hidden_ids))
 
 
-def with_hidden_topics(response: MetadataResponse, hidden: Hidden) -> MetadataResponse:
+def with_hidden_topics(response: MetadataResponse, hidden: UnauthorizedTopics) -> MetadataResponse:
     """Add an error for each hidden topic that the client has asked for by name."""
     refused = (TopicMetadata(ErrorCode.TOPIC_AUTHORIZATION_FAILED, name, None) for name in hidden.names)
     return replace(response, topics=(*response.topics, *refused))

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from ottla.log.model import BrokerId, LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
 
-from ..caller import Caller
+from ..caller import KafkaClient
 from ..view import BrokerView
 from .wire import INT32, NO_TAGS, nullable_string, string, uvarint
 
@@ -26,7 +26,7 @@ def current_leader(error: ErrorCode, leader: BrokerId | None, epoch: LeaderEpoch
     return b"\x01" + uvarint(tag) + uvarint(len(value)) + value
 
 
-def node_endpoints(view: BrokerView, caller: Caller, leaders: Iterable[BrokerId]) -> bytes:
+def node_endpoints(view: BrokerView, caller: KafkaClient, leaders: Iterable[BrokerId]) -> bytes:
     """Return the response's tags with the addresses of ``leaders``, except this broker's own."""
     nodes = []
     for broker_id in sorted(set(leaders) - {view.local}):

@@ -14,20 +14,20 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.records import MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.raft.metadata.security.acl_decisions import CLUSTER
 
-from ...replication.replica import Refused
-from ..caller import Caller
+from ..caller import KafkaClient
 from ..hidden_parts import allowed_operations
 from ..versions import ApiKey, is_flexible
-from ..view import Address, BrokerView, told_controller
-from .aside import LARGE_ANSWER_ELEMENTS, LARGE_REQUEST_BYTES, RunAside
+from ..view import AdvertisedAddress, BrokerView, told_controller
+from .aside import LARGE_ANSWER_ELEMENTS, LARGE_REQUEST_BYTES, RunInExecutor
 from .hidden_topics import NOTHING_HIDDEN, permitted_topics, with_hidden_topics
-from .metadata_request import AskedMetadata, decode_metadata
+from .metadata_request import DecodedMetadata, decode_metadata
 from .wire import (
     INT16,
     INT32,
@@ -68,17 +68,19 @@ class _Key(NamedTuple):
     client: tuple[str, str] | None  # principal and host, if they decide what is in the response
 
 
-class MetadataAnswers:
-    """Answers the Metadata requests of the Kafka listener, from a cache if possible."""
+class MetadataHandler:
+    """Answers the SchemaMetadata requests of the Kafka listener, from a cache if possible."""
 
     def __init__(self, view: BrokerView) -> None:
         self._view = view
-        self._remembered: dict[_Key, tuple[_State, bytes, AskedMetadata]] = {}
+        self._remembered: dict[_Key, tuple[_State, bytes, DecodedMetadata]] = {}
         self._bytes = 0
         self._seen: tuple[object, object, object] = (None, None, None)  # topics, brokers and users of the newest image
         self._changes = 0
 
-    async def answer(self, caller: Caller, version: int, frame: memoryview, body_at: int, run_aside: RunAside) -> bytes:
+    async def answer(
+        self, caller: KafkaClient, version: int, frame: memoryview, body_at: int, run_aside: RunInExecutor
+    ) -> bytes:
         """Return the response's body. The request's bytes are the key in the cache. Raises Malformed."""
         client = (caller.principal, caller.host) if caller.is_checked else None
         key = _Key(version, caller.listener, caller.local_host, bytes(frame[body_at:]), client)
@@ -102,7 +104,7 @@ class MetadataAnswers:
             self._changes += 1
         return _State(self._changes, quorum_leader)
 
-    def _remember(self, key: _Key, state: _State, body: bytes, asked: AskedMetadata) -> None:
+    def _remember(self, key: _Key, state: _State, body: bytes, asked: DecodedMetadata) -> None:
         size = len(body) + 2 * len(key.asked)
         if size > REMEMBERED_BYTES_MAX // 4:
             return
@@ -113,7 +115,7 @@ class MetadataAnswers:
         self._remembered[key] = (state, body, asked)
 
     async def _make(
-        self, caller: Caller, version: int, asked: AskedMetadata, run_aside: RunAside
+        self, caller: KafkaClient, version: int, asked: DecodedMetadata, run_aside: RunInExecutor
     ) -> tuple[bytes, _State | None]:
         names, unknown = _topics(self._view, asked)
         hidden, security = NOTHING_HIDDEN, self._view.image.security
@@ -124,12 +126,12 @@ class MetadataAnswers:
         request = caller.subject = MetadataRequest(names, asked.allow_auto_creation)
         try:
             response = await self._view.ask(request, MetadataResponse)
-        except Refused as refused:
+        except ApiError as refused:
             return _encode_refusal(version, refused), None
         current = response.metadata_index == self._view.image.index and self._view.image.security is security
         state = self._state(response.quorum_leader) if current else None
         addresses = self._view.addresses(caller)
-        wanted = Operations(asked.topic_operations, asked.cluster_operations)
+        wanted = AuthorizedOperations(asked.topic_operations, asked.cluster_operations)
         if caller.is_checked:
             response = with_hidden_topics(response, hidden)
             wanted = _allowed(caller, response, wanted)
@@ -140,7 +142,7 @@ class MetadataAnswers:
         return body, state if whole else None
 
 
-class Operations(NamedTuple):
+class AuthorizedOperations(NamedTuple):
     """The subjects for which the client asks for its authorized operations."""
 
     topics: bool
@@ -149,7 +151,7 @@ class Operations(NamedTuple):
     of_cluster: int = ALL_CLUSTER_OPERATIONS
 
 
-def _allowed(caller: Caller, response: MetadataResponse, wanted: Operations) -> Operations:
+def _allowed(caller: KafkaClient, response: MetadataResponse, wanted: AuthorizedOperations) -> AuthorizedOperations:
     """Return what the client may do with each topic and the cluster, as far as it wants to know."""
     topics = [topic.name for topic in response.topics] if wanted.topics else []
     may_see = wanted.cluster and caller.may("describe", "cluster", CLUSTER)
@@ -159,7 +161,7 @@ def _allowed(caller: Caller, response: MetadataResponse, wanted: Operations) -> 
     )
 
 
-def _topics(view: BrokerView, asked: AskedMetadata) -> tuple[tuple[str, ...] | None, list[bytes]]:
+def _topics(view: BrokerView, asked: DecodedMetadata) -> tuple[tuple[str, ...] | None, list[bytes]]:
     """Return the requested topic names (None for all), and the ids that no topic has."""
     if asked.topics is None:
         return None, []
@@ -180,9 +182,9 @@ def _topics(view: BrokerView, asked: AskedMetadata) -> tuple[tuple[str, ...] | N
 def encode_metadata(
     version: int,
     response: MetadataResponse,
-    addresses: Mapping[BrokerId, Address],
+    addresses: Mapping[BrokerId, AdvertisedAddress],
     unknown: list[bytes],
-    wanted: Operations,
+    wanted: AuthorizedOperations,
     refused: Sequence[bytes] = (),
 ) -> bytes:
     """Encode the response's body.
@@ -222,7 +224,7 @@ def _topic(
     version: int,
     flexible: bool,
     topic: TopicMetadata,
-    addresses: Mapping[BrokerId, Address],
+    addresses: Mapping[BrokerId, AdvertisedAddress],
     operations: int,
     errors: list[int],
 ) -> bytes:
@@ -244,7 +246,11 @@ def _topic(
 
 
 def _partition(
-    version: int, flexible: bool, partition: PartitionMetadata, addresses: Mapping[BrokerId, Address], errors: list[int]
+    version: int,
+    flexible: bool,
+    partition: PartitionMetadata,
+    addresses: Mapping[BrokerId, AdvertisedAddress],
+    errors: list[int],
 ) -> bytes:
     leader = partition.leader
     error, shown = int(ErrorCode.NONE), -1 if leader is None else int(leader)
@@ -272,13 +278,13 @@ def _nameless_topic(version: int, topic_id: bytes, error: ErrorCode) -> bytes:
     return head + b"\x00" + count(0, True) + INT32.pack(UNKNOWN_OPERATIONS) + NO_TAGS
 
 
-def _encode_refusal(version: int, refused: Refused) -> bytes:
+def _encode_refusal(version: int, refused: ApiError) -> bytes:
     """Encode an error.
 
     Versions below 13 have no field for it: they get no brokers, and clients try again or elsewhere.
     """
     nobody = MetadataResponse("", 0, BrokerId(0), None, 0, (), ())
-    body = encode_metadata(version, nobody, {}, [], Operations(False, False))
+    body = encode_metadata(version, nobody, {}, [], AuthorizedOperations(False, False))
     if version >= 13:
         body = body[:-3] + INT16.pack(refused.error) + NO_TAGS
     return with_errors(body, [refused.error])

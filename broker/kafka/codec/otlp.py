@@ -14,7 +14,7 @@ import math
 import struct
 from collections.abc import Iterator
 
-from ...observability.client_metrics import Point
+from ...observability.client_metrics import DataPoint
 from .wire import Malformed
 
 FIELDS_MAX = 100_000
@@ -24,7 +24,7 @@ ATTRIBUTES_MAX = 10
 _VARINT, _EIGHT_BYTES, _SIZED, _FOUR_BYTES = 0, 1, 2, 5
 _DOUBLE, _INT64 = struct.Struct("<d"), struct.Struct("<q")
 
-Value = int | memoryview
+ProtobufValue = int | memoryview
 """The bytes of a field, or the number in a varint."""
 
 
@@ -34,7 +34,7 @@ class _Reader:
     def __init__(self) -> None:
         self._left = FIELDS_MAX
 
-    def fields(self, data: Value) -> Iterator[tuple[int, Value]]:
+    def fields(self, data: ProtobufValue) -> Iterator[tuple[int, ProtobufValue]]:
         """Yield the number and the value of each field of a message. Raises Malformed."""
         if isinstance(data, int):
             raise Malformed("a number stands where a message should be")
@@ -72,10 +72,10 @@ def _varint(data: memoryview, position: int) -> tuple[int, int]:
     raise Malformed("the metrics have a broken number")
 
 
-def read_metrics(data: memoryview, points_max: int) -> list[Point]:
+def read_metrics(data: memoryview, points_max: int) -> list[DataPoint]:
     """Return the first ``points_max`` numbers. Raises Malformed."""
     reader = _Reader()
-    found: list[Point] = []
+    found: list[DataPoint] = []
     for number, resource in reader.fields(data):
         for in_resource, scope in reader.fields(resource) if number == 1 else ():
             for in_scope, metric in reader.fields(scope) if in_resource == 2 else ():
@@ -86,7 +86,7 @@ def read_metrics(data: memoryview, points_max: int) -> list[Point]:
     return found
 
 
-def _points(reader: _Reader, metric: Value) -> Iterator[Point]:
+def _points(reader: _Reader, metric: ProtobufValue) -> Iterator[DataPoint]:
     name, kinds = "", []
     for number, value in reader.fields(metric):
         if number == 1:
@@ -99,7 +99,7 @@ def _points(reader: _Reader, metric: Value) -> Iterator[Point]:
                 yield read
 
 
-def _point(reader: _Reader, name: str, point: Value) -> Point | None:
+def _point(reader: _Reader, name: str, point: ProtobufValue) -> DataPoint | None:
     found = math.nan
     attributes: list[tuple[str, str]] = []
     for number, value in reader.fields(point):
@@ -109,10 +109,10 @@ def _point(reader: _Reader, name: str, point: Value) -> Point | None:
             found = _number(_INT64, value)
         elif number == 7 and len(attributes) < ATTRIBUTES_MAX:
             attributes.append(_attribute(reader, value))
-    return Point(name, tuple(sorted(attributes)), found) if math.isfinite(found) else None
+    return DataPoint(name, tuple(sorted(attributes)), found) if math.isfinite(found) else None
 
 
-def _attribute(reader: _Reader, attribute: Value) -> tuple[str, str]:
+def _attribute(reader: _Reader, attribute: ProtobufValue) -> tuple[str, str]:
     key = text = ""
     for number, value in reader.fields(attribute):
         if number == 1:
@@ -131,11 +131,11 @@ def _signed(number: int) -> int:
     return number - (1 << 64) if number >> 63 else number
 
 
-def _text(value: Value) -> str:
+def _text(value: ProtobufValue) -> str:
     return "" if isinstance(value, int) else str(value[: 4 * TEXT_MAX], "utf-8", "replace")[:TEXT_MAX]
 
 
-def _number(kind: struct.Struct, value: Value) -> float:
+def _number(kind: struct.Struct, value: ProtobufValue) -> float:
     if isinstance(value, int) or len(value) != kind.size:
         raise Malformed("the metrics have a number of another size")
     return float(kind.unpack(value)[0])

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Generator
 from typing import TypeAlias, TypeVar
 
-from ..versions import SERVED, ApiKey
+from ..versions import SUPPORTED_VERSIONS, ApiKey
 from .wire import INT32, Malformed, size
 
 REQUEST_BYTES_MAX = 1 << 30
@@ -21,10 +21,10 @@ FIELDS_MAX = 200_000
 PLACEHOLDER = struct.Struct(">qi")
 
 T = TypeVar("T")
-Step: TypeAlias = Generator[int, None, T]
+ParserStep: TypeAlias = Generator[int, None, T]
 """Yields the number of bytes to copy next. A negative number is that of bytes to discard."""
 
-_PRODUCE = SERVED[ApiKey.PRODUCE]
+_PRODUCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE]
 
 
 def omitted_size(records: memoryview) -> int | None:
@@ -63,7 +63,7 @@ class OversizedProduce:
     def _refusal(self) -> Malformed:
         return Malformed(f"a request has {self._length} bytes, and frame.bytes.max is {self._bytes_max}")
 
-    def _request(self) -> Step[None]:
+    def _request(self) -> ParserStep[None]:
         if (yield from self._integer(2)) != ApiKey.PRODUCE:
             raise self._refusal()
         version = yield from self._integer(2)
@@ -84,7 +84,7 @@ class OversizedProduce:
             yield from self._tags()
         yield from self._tags()
 
-    def _batch(self) -> Step[None]:
+    def _batch(self) -> ParserStep[None]:
         start = len(self.kept)
         length = yield from self._length_field(4)
         if length > self._length:
@@ -95,17 +95,17 @@ class OversizedProduce:
             self.kept[start:] = size(PLACEHOLDER.size, self._is_flexible) + PLACEHOLDER.pack(-1, length)
             yield -length
 
-    def _copy(self, length: int) -> Step[None]:
+    def _copy(self, length: int) -> ParserStep[None]:
         self._fields += 1
         if len(self.kept) + length > self._bytes_max or self._fields > FIELDS_MAX:
             raise self._refusal()
         yield max(0, length)
 
-    def _integer(self, length: int) -> Step[int]:
+    def _integer(self, length: int) -> ParserStep[int]:
         yield from self._copy(length)
         return int.from_bytes(self.kept[-length:], signed=True)
 
-    def _uvarint(self) -> Step[int]:
+    def _uvarint(self) -> ParserStep[int]:
         number = 0
         for shift in range(0, 35, 7):
             byte = yield from self._integer(1)
@@ -114,13 +114,13 @@ class OversizedProduce:
                 return number
         raise self._refusal()
 
-    def _length_field(self, classic_bytes: int) -> Step[int]:
+    def _length_field(self, classic_bytes: int) -> ParserStep[int]:
         return (yield from self._uvarint()) - 1 if self._is_flexible else (yield from self._integer(classic_bytes))
 
-    def _string(self) -> Step[None]:
+    def _string(self) -> ParserStep[None]:
         yield from self._copy((yield from self._length_field(2)))
 
-    def _tags(self) -> Step[None]:
+    def _tags(self) -> ParserStep[None]:
         for _ in range((yield from self._uvarint()) if self._is_flexible else 0):
             yield from self._uvarint()
             yield from self._copy((yield from self._uvarint()))

@@ -13,9 +13,9 @@ from typing import Any, get_args, get_origin
 from ottla.protocol.error_codes import ErrorCode
 
 from ..versions import ApiKey
-from .entities import NOT_THROTTLED, Entity, Fields, encode
+from .entities import NOT_THROTTLED, KafkaMessage, ResponseFields, encode
 
-_EMPTY: Fields = {
+_EMPTY: ResponseFields = {
     "string": "",
     "bytes": b"",
     "records": b"",
@@ -28,7 +28,7 @@ _EMPTY: Fields = {
 _ERRORS = ("error_code", "partition_error_code")
 
 
-def encode_error(key: ApiKey, version: int, error: ErrorCode, request: Entity | None = None) -> bytes | None:
+def encode_error(key: ApiKey, version: int, error: ErrorCode, request: KafkaMessage | None = None) -> bytes | None:
     """Encode a response that contains only an error.
 
     Returns None if its schema has no field for one, or only fields for what is named in the ``request`` and that is not
@@ -43,7 +43,9 @@ def encode_error(key: ApiKey, version: int, error: ErrorCode, request: Entity | 
     return None if named is None else encode(key, version, {**_refused(schema, None, error), **named})
 
 
-def refused_element(key: ApiKey, version: int, array: tuple[str, ...], asked: Entity, error: ErrorCode) -> Fields:
+def refused_element(
+    key: ApiKey, version: int, array: tuple[str, ...], asked: KafkaMessage, error: ErrorCode
+) -> ResponseFields:
     """Return the element of a response that refuses ``asked``, one of the things that the request names.
 
     ``array`` is the path to the response's array.
@@ -56,7 +58,7 @@ def refused_element(key: ApiKey, version: int, array: tuple[str, ...], asked: En
     return _refused(schema, asked, error)
 
 
-def _each_refused(schema: Any, asked: Entity, error: ErrorCode) -> Fields | None:
+def _each_refused(schema: Any, asked: KafkaMessage, error: ErrorCode) -> ResponseFields | None:
     """Return the array with an error for each thing that is named in ``asked``, or None if that names nothing."""
     for name, inner in _arrays(schema):
         if not _can_have_errors(inner):
@@ -68,12 +70,12 @@ def _each_refused(schema: Any, asked: Entity, error: ErrorCode) -> Fields | None
     return None
 
 
-def _has_error(answer: Fields) -> bool:
+def _has_error(answer: ResponseFields) -> bool:
     arrays = (value for value in answer.values() if isinstance(value, list))
     return any(name in answer for name in _ERRORS) or any(_has_error(each) for array in arrays for each in array)
 
 
-def _refused(schema: Any, asked: Any, error: ErrorCode) -> Fields:
+def _refused(schema: Any, asked: Any, error: ErrorCode) -> ResponseFields:
     """Return the fields of one element, with the names and numbers of what was ``asked``, which may be one of them."""
     answer = {each.name: _nothing(each) for each in fields(schema) if "tag" not in each.metadata}
     if _names_errors(schema):

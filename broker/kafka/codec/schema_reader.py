@@ -21,7 +21,7 @@ ELEMENTS_MAX = 30_000
 GROUP_ELEMENTS_MAX = 300_000
 """The same for a request that can name all partitions of the cluster, each in its own topic."""
 
-Read = Callable[["BoundedCursor"], Any]
+FieldReader = Callable[["BoundedCursor"], Any]
 
 
 class BoundedCursor(Cursor):
@@ -44,7 +44,7 @@ class BoundedCursor(Cursor):
         return count
 
 
-def reader_of(schema: Any) -> Read:
+def reader_of(schema: Any) -> FieldReader:
     """Return a function that reads an instance of this kio dataclass. It raises Malformed for bytes that do not fit."""
     flexible: bool = schema.__flexible__
     plain = [(each.name, _field(each, flexible)) for each in fields(schema) if "tag" not in each.metadata]
@@ -65,7 +65,7 @@ def reader_of(schema: Any) -> Read:
     return read
 
 
-def _read_tags(cursor: BoundedCursor, known: dict[int, tuple[str, Read]], values: dict[str, Any]) -> None:
+def _read_tags(cursor: BoundedCursor, known: dict[int, tuple[str, FieldReader]], values: dict[str, Any]) -> None:
     for _ in range(cursor.uvarint()):
         tag, size = cursor.uvarint(), cursor.uvarint()
         start = cursor.position
@@ -78,7 +78,7 @@ def _read_tags(cursor: BoundedCursor, known: dict[int, tuple[str, Read]], values
                 raise Malformed(f"tag {tag} has {cursor.position - start} bytes, not {size}")
 
 
-def _field(field: Any, flexible: bool) -> Read:
+def _field(field: Any, flexible: bool) -> FieldReader:
     annotation = field.type
     optional = isinstance(annotation, UnionType)
     if optional:
@@ -94,11 +94,11 @@ def _field(field: Any, flexible: bool) -> Read:
     return _nullable(entity) if optional else entity
 
 
-def _entity(annotation: Any) -> Read | None:
+def _entity(annotation: Any) -> FieldReader | None:
     return reader_of(annotation) if hasattr(annotation, "__dataclass_fields__") else None
 
 
-def _array(element: Read, flexible: bool, optional: bool) -> Read:
+def _array(element: FieldReader, flexible: bool, optional: bool) -> FieldReader:
     def read(cursor: BoundedCursor) -> Any:
         count = cursor.counted(flexible)
         if count is None:
@@ -110,7 +110,7 @@ def _array(element: Read, flexible: bool, optional: bool) -> Read:
     return read
 
 
-def _nullable(entity: Read) -> Read:
+def _nullable(entity: FieldReader) -> FieldReader:
     """Return a reader for a struct that may be null (KIP-893): one byte comes first, and -1 means null."""
     return lambda cursor: None if cursor.raw(1)[0] == 0xFF else entity(cursor)
 
@@ -130,7 +130,7 @@ _FIXED = {
 _DURATIONS = {"timedelta_i32": struct.Struct(">i"), "timedelta_i64": struct.Struct(">q")}
 
 
-def _primitive(kind: str, flexible: bool, optional: bool) -> Read:
+def _primitive(kind: str, flexible: bool, optional: bool) -> FieldReader:
     if kind in _FIXED:
         return _fixed(_FIXED[kind])
     if kind in _DURATIONS:
@@ -144,12 +144,12 @@ def _primitive(kind: str, flexible: bool, optional: bool) -> Read:
     raise NotImplementedError(f"fields of type {kind} are not supported")
 
 
-def _fixed(layout: struct.Struct) -> Read:
+def _fixed(layout: struct.Struct) -> FieldReader:
     size, unpack = layout.size, layout.unpack
     return lambda cursor: unpack(cursor.raw(size))[0]
 
 
-def _duration(layout: struct.Struct) -> Read:
+def _duration(layout: struct.Struct) -> FieldReader:
     number = _fixed(layout)
 
     def read(cursor: BoundedCursor) -> timedelta:
@@ -171,7 +171,7 @@ def _bytes(cursor: BoundedCursor, flexible: bool) -> bytes | None:
     return None if found is None else bytes(found)
 
 
-def _required(read: Read, optional: bool) -> Read:
+def _required(read: FieldReader, optional: bool) -> FieldReader:
     if optional:
         return read
 

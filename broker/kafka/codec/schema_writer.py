@@ -15,18 +15,18 @@ from uuid import UUID
 from .wire import INT16, NO_TAGS, NO_TOPIC_ID, count, nullable_string, size, uvarint
 
 
-class Output(bytearray):
+class EncodedResponse(bytearray):
     """The bytes of a response, and the error codes that were written into them."""
 
     def __init__(self) -> None:
         self.errors: list[int] = []
 
 
-Write = Callable[[Output, Any], None]
+FieldWriter = Callable[[EncodedResponse, Any], None]
 """Appends a value to a buffer."""
 
 
-def writer_of(schema: Any) -> Write:
+def writer_of(schema: Any) -> FieldWriter:
     """Return a function that writes a mapping as this kio dataclass.
 
     It ignores fields that the schema lacks, and writes the defaults of those that are missing.
@@ -39,7 +39,7 @@ def writer_of(schema: Any) -> Write:
         if "tag" in each.metadata
     )
 
-    def write(out: Output, values: Mapping[str, Any]) -> None:
+    def write(out: EncodedResponse, values: Mapping[str, Any]) -> None:
         for name, default, write_field in plain:
             value = values.get(name, default)
             assert value is not MISSING, f"{schema.__name__} needs {name}"
@@ -52,7 +52,9 @@ def writer_of(schema: Any) -> Write:
     return write
 
 
-def _write_tags(out: Output, tagged: list[tuple[int, str, Any, Write]], values: Mapping[str, Any]) -> None:
+def _write_tags(
+    out: EncodedResponse, tagged: list[tuple[int, str, Any, FieldWriter]], values: Mapping[str, Any]
+) -> None:
     found = [(tag, values[name], write) for tag, name, default, write in tagged if values.get(name, default) != default]
     out += uvarint(len(found))
     for tag, value, write in found:
@@ -61,7 +63,7 @@ def _write_tags(out: Output, tagged: list[tuple[int, str, Any, Write]], values: 
         out[start:start] = uvarint(tag) + uvarint(len(out) - start)
 
 
-def _field(field: Any, flexible: bool) -> Write:
+def _field(field: Any, flexible: bool) -> FieldWriter:
     if field.name.endswith("error_code"):  # some have the type int16
         return _error_code
     annotation = field.type
@@ -77,14 +79,14 @@ def _field(field: Any, flexible: bool) -> Write:
     return _nullable(entity) if optional and "tag" not in field.metadata else entity
 
 
-def _entity(annotation: Any) -> Write | None:
+def _entity(annotation: Any) -> FieldWriter | None:
     return writer_of(annotation) if hasattr(annotation, "__dataclass_fields__") else None
 
 
-def _array(write_element: Write, flexible: bool) -> Write:
+def _array(write_element: FieldWriter, flexible: bool) -> FieldWriter:
     null = b"\x00" if flexible else b"\xff\xff\xff\xff"
 
-    def write(out: Output, values: Iterable[Any] | None) -> None:
+    def write(out: EncodedResponse, values: Iterable[Any] | None) -> None:
         if values is None:
             out += null
             return
@@ -97,10 +99,10 @@ def _array(write_element: Write, flexible: bool) -> Write:
     return write
 
 
-def _nullable(entity: Write) -> Write:
+def _nullable(entity: FieldWriter) -> FieldWriter:
     """Return a writer for a struct that may be null (KIP-893): one byte comes first, and -1 means null."""
 
-    def write(out: Output, value: Any) -> None:
+    def write(out: EncodedResponse, value: Any) -> None:
         out += b"\xff" if value is None else b"\x01"
         if value is not None:
             entity(out, value)
@@ -128,7 +130,7 @@ def _time(moment: datetime | None) -> bytes:
     return struct.pack(">q", -1 if moment is None else round(moment.timestamp() * 1000))
 
 
-def _primitive(kind: str, flexible: bool) -> Write:
+def _primitive(kind: str, flexible: bool) -> FieldWriter:
     if kind == "datetime_i64":
         return _packed(_time)
     if kind in _FIXED:
@@ -145,14 +147,14 @@ def _primitive(kind: str, flexible: bool) -> Write:
     raise NotImplementedError(f"fields of type {kind} are not supported")
 
 
-def _error_code(out: Output, error: int) -> None:
+def _error_code(out: EncodedResponse, error: int) -> None:
     out += INT16.pack(error)
     if error:
         out.errors.append(error)
 
 
-def _packed(pack: Callable[[Any], bytes]) -> Write:
-    def write(out: Output, value: Any) -> None:
+def _packed(pack: Callable[[Any], bytes]) -> FieldWriter:
+    def write(out: EncodedResponse, value: Any) -> None:
         out += pack(value)
 
     return write

@@ -3,8 +3,9 @@
 from itertools import groupby
 from typing import Any
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ConfigsAltered
 from ottla.protocol.security.acls import (
     AclEntry,
     AclFilter,
@@ -18,22 +19,23 @@ from ottla.protocol.security.users import AT_ONCE
 from ottla.raft.metadata.security.filters import selected
 
 from ...api.security.acls import stored_entry, stored_filter, told_entry
-from ...replication.replica import Refused
-from ..caller import Caller
+from ..caller import KafkaClient
 from ..codec.acls import entry_of, fields_of, filter_of
-from ..codec.entities import Entity, Fields, in_turns, pieces
-from ..codec.header import Header
+from ..codec.entities import KafkaMessage, ResponseFields, in_turns, pieces
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView, failed
 
-_DONE: Fields = {"error_code": ErrorCode.NONE, "error_message": None}
+_DONE: ResponseFields = {"error_code": ErrorCode.NONE, "error_message": None}
 
 
-async def describe_acls(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_acls(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeAcls: the entries of each pattern together."""
     try:
         found = await view.ask(ListAclsRequest(filter_of(request)), ListAclsResponse)
-    except Refused as refused:
+    except ApiError as refused:
         return {**_refused(refused), "resources": []}
     patterns = groupby(map(fields_of, found.entries), lambda entry: [entry[name] for name in _PATTERN])
     resources = [{**dict(zip(_PATTERN, pattern, strict=True)), "acls": list(entries)} for pattern, entries in patterns]
@@ -43,25 +45,29 @@ async def describe_acls(view: BrokerView, caller: Caller, header: Header, reques
 _PATTERN = ("resource_type", "resource_name", "pattern_type")
 
 
-async def create_acls(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def create_acls(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer CreateAcls. An entry that is not valid prevents no other."""
-    results: list[Fields] = [_DONE] * len(request.creations)
+    results: list[ResponseFields] = [_DONE] * len(request.creations)
     valid: list[tuple[int, AclEntry]] = []
     async for number, creation in in_turns(enumerate(request.creations)):
         try:
             valid.append((number, told_entry(stored_entry(entry_of(creation)))))
-        except Refused as refused:
+        except ApiError as refused:
             results[number] = _refused(refused)
     for piece in pieces(valid, AT_ONCE):
         try:
             await view.ask(CreateAclsRequest(tuple(entry for _, entry in piece)), ConfigsAltered)
-        except Refused as refused:
+        except ApiError as refused:
             for number, _ in piece:
                 results[number] = _refused(refused)
     return {"results": results}
 
 
-async def delete_acls(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def delete_acls(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DeleteAcls. An entry that several filters select is in the result of each."""
     results: list[Any] = [None] * len(request.filters)
     valid: list[tuple[int, AclFilter]] = []
@@ -70,12 +76,12 @@ async def delete_acls(view: BrokerView, caller: Caller, header: Header, request:
             found = filter_of(wanted)
             stored_filter(found)
             valid.append((number, found))
-        except Refused as refused:
+        except ApiError as refused:
             results[number] = {**_refused(refused), "matching_acls": []}
     for piece in pieces(valid, AT_ONCE):
         try:
             deleted = await view.ask(DeleteAclsRequest(tuple(wanted for _, wanted in piece)), DeleteAclsResponse)
-        except Refused as refused:
+        except ApiError as refused:
             for number, _ in piece:
                 results[number] = {**_refused(refused), "matching_acls": []}
             continue
@@ -89,7 +95,7 @@ async def delete_acls(view: BrokerView, caller: Caller, header: Header, request:
     return {"filter_results": results}
 
 
-def _refused(refused: Refused) -> Fields:
+def _refused(refused: ApiError) -> ResponseFields:
     error, message = failed(refused)
     return {"error_code": error, "error_message": message}
 

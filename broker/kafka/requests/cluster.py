@@ -4,18 +4,12 @@ from typing import Any
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.records import (
-    DescribeNodeRequest,
-    DescribeNodeResponse,
-    MetadataRequest,
-    MetadataResponse,
-    PartitionMetadata,
-    TopicMetadata,
-)
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, uuid_of
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, uuid_of
+from ..codec.header import RequestHeader
 from ..codec.metadata import ALL_CLUSTER_OPERATIONS, ALL_TOPIC_OPERATIONS, UNKNOWN_OPERATIONS
 from ..versions import ApiKey
 from ..view import BrokerView, told_controller
@@ -28,14 +22,16 @@ MISMATCHED_ENDPOINT_TYPE, UNSUPPORTED_ENDPOINT_TYPE = 114, 115
 PAGE_PARTITIONS_MAX = 2_000
 
 
-async def describe_cluster(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_cluster(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeCluster. Fenced brokers are included only on request."""
     response = await view.ask(MetadataRequest(()), MetadataResponse)
     if (endpoint_type := field(request, "endpoint_type", _BROKERS)) != _BROKERS:
         error = MISMATCHED_ENDPOINT_TYPE if endpoint_type == _CONTROLLERS else UNSUPPORTED_ENDPOINT_TYPE
         return _cluster(error, "the brokers are the controllers: ask for brokers", response, [], -1)
     addresses = view.addresses(caller)
-    brokers: list[Fields] = [
+    brokers: list[ResponseFields] = [
         {"broker_id": number, "host": host, "port": port, "rack": view.image.brokers[number].rack, "is_fenced": False}
         for number, (host, port) in addresses.items()
     ]
@@ -57,7 +53,9 @@ async def describe_cluster(view: BrokerView, caller: Caller, header: Header, req
     return {**_cluster(ErrorCode.NONE, None, response, brokers, operations), "controller_id": controller}
 
 
-def _cluster(error: int, message: str | None, response: MetadataResponse, brokers: Any, operations: int) -> Fields:
+def _cluster(
+    error: int, message: str | None, response: MetadataResponse, brokers: Any, operations: int
+) -> ResponseFields:
     return {
         "error_code": error,
         "error_message": message,
@@ -69,7 +67,9 @@ def _cluster(error: int, message: str | None, response: MetadataResponse, broker
     }
 
 
-async def describe_quorum(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_quorum(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeQuorum (KIP-595). Of the voters' progress, this node knows only the commit index."""
     node = await view.ask(DescribeNodeRequest(), DescribeNodeResponse)
     topics = [
@@ -86,7 +86,7 @@ async def describe_quorum(view: BrokerView, caller: Caller, header: Header, requ
     return {"error_code": ErrorCode.NONE, "error_message": None, "topics": topics, "nodes": nodes}
 
 
-def _quorum(view: BrokerView, node: DescribeNodeResponse, topic: str, asked: Entity) -> Fields:
+def _quorum(view: BrokerView, node: DescribeNodeResponse, topic: str, asked: KafkaMessage) -> ResponseFields:
     if topic != METADATA_TOPIC or asked.partition_index != 0:
         return _quorum_of(asked.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, -1, -1, -1, [], [])
     voters = [number for number, _, _ in node.voters]
@@ -105,8 +105,14 @@ def _quorum(view: BrokerView, node: DescribeNodeResponse, topic: str, asked: Ent
 
 
 def _quorum_of(
-    partition: int, error: ErrorCode, leader: int, term: int, committed: int, voters: list[Fields], others: list[Fields]
-) -> Fields:
+    partition: int,
+    error: ErrorCode,
+    leader: int,
+    term: int,
+    committed: int,
+    voters: list[ResponseFields],
+    others: list[ResponseFields],
+) -> ResponseFields:
     return {
         "partition_index": partition,
         "error_code": error,
@@ -119,7 +125,7 @@ def _quorum_of(
     }
 
 
-def _state(number: int, node: DescribeNodeResponse) -> Fields:
+def _state(number: int, node: DescribeNodeResponse) -> ResponseFields:
     return {
         "replica_id": number,
         "replica_directory_id": None,
@@ -129,7 +135,9 @@ def _state(number: int, node: DescribeNodeResponse) -> Fields:
     }
 
 
-async def describe_topic_partitions(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_topic_partitions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeTopicPartitions: topics sorted by name, in pages of limited size (KIP-966)."""
     names = sorted({topic.name for topic in request.topics} or view.image.topics.keys())
     limit = min(max(1, request.response_partition_limit), PAGE_PARTITIONS_MAX)
@@ -137,8 +145,8 @@ async def describe_topic_partitions(view: BrokerView, caller: Caller, header: He
     names = [name for name in names if name >= first]
     response = await view.ask(MetadataRequest(tuple(names[: limit + 1])), MetadataResponse)
     reachable = view.addresses(caller)
-    topics: list[Fields] = []
-    cursor: Fields | None = None
+    topics: list[ResponseFields] = []
+    cursor: ResponseFields | None = None
     for topic in response.topics:
         start = skipped if topic.name == first else 0
         shown = topic.partitions[start : start + limit]
@@ -156,7 +164,7 @@ async def describe_topic_partitions(view: BrokerView, caller: Caller, header: He
     return {"topics": topics, "next_cursor": cursor}
 
 
-def _page(topic: TopicMetadata, partitions: tuple[PartitionMetadata, ...], reachable: Any) -> Fields:
+def _page(topic: TopicMetadata, partitions: tuple[PartitionMetadata, ...], reachable: Any) -> ResponseFields:
     return {
         "error_code": topic.error,
         "name": topic.name,
@@ -167,7 +175,7 @@ def _page(topic: TopicMetadata, partitions: tuple[PartitionMetadata, ...], reach
     }
 
 
-def _partition(partition: PartitionMetadata, reachable: Any) -> Fields:
+def _partition(partition: PartitionMetadata, reachable: Any) -> ResponseFields:
     leader = partition.leader
     return {
         "error_code": ErrorCode.LEADER_NOT_AVAILABLE if leader is None else ErrorCode.NONE,

@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import LeaderEpoch
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.committed_offsets import (
     CommitPartition,
     CommittedPartition,
     FetchedOffset,
@@ -20,25 +20,25 @@ from ottla.protocol.groups import (
     OffsetFetchResponse,
     OffsetPartition,
 )
-from ottla.protocol.records import MAX_REQUEST_PARTITIONS
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import NEGATIVE_OFFSETS_LEVEL
+from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.raft.metadata.image import MetadataImage, Topic
 from ottla.raft.metadata.levels import level_to_use
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Answer, Entity, Fields, field, id_of, pieces, uuid_of
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import HandlerResponse, KafkaMessage, ResponseFields, field, id_of, pieces, uuid_of
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView, check_bounds
 
 NO_GROUP_SINCE = 9
 """First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
-NEGATIVE_OFFSETS_LEVEL = 3
-"""The cluster level from which on negative offsets are stored. Older nodes would give them to the SDK as positions."""
+
 NAMED_MAX = 1_000
 """If a client asks for more partitions, all offsets of the group are fetched. Usually there are fewer."""
 
-Errors = dict[tuple[str, int], ErrorCode]
+CommitErrors = dict[tuple[str, int], ErrorCode]
 """Outcomes by topic and partition."""
 
 
@@ -46,10 +46,10 @@ class _Place(NamedTuple):
     """A topic of the request, with its present name, or None if no topic has this id."""
 
     name: str | None
-    label: Fields
+    label: ResponseFields
 
 
-def _place(view: BrokerView, topic: Entity) -> _Place:
+def _place(view: BrokerView, topic: KafkaMessage) -> _Place:
     """Return the topic, which the request names by name or, from version 10 on, by id."""
     if not hasattr(topic, "topic_id"):
         return _Place(topic.name, {"name": topic.name})
@@ -57,7 +57,9 @@ def _place(view: BrokerView, topic: Entity) -> _Place:
     return _Place(None if known is None else known.name, {"topic_id": topic.topic_id})
 
 
-async def offset_commit(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def offset_commit(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer OffsetCommit."""
     generation = request.generation_id_or_member_epoch
     commit = OffsetCommitRequest(
@@ -71,8 +73,11 @@ async def offset_commit(view: BrokerView, caller: Caller, header: Header, reques
 
 
 async def commit_all(
-    view: BrokerView, topics: Sequence[Entity], commit: OffsetCommitRequest, known: Callable[[ErrorCode], ErrorCode]
-) -> Fields:
+    view: BrokerView,
+    topics: Sequence[KafkaMessage],
+    commit: OffsetCommitRequest,
+    known: Callable[[ErrorCode], ErrorCode],
+) -> ResponseFields:
     """Commit the offsets of ``topics``. An invalid partition is refused alone.
 
     ``known`` returns an error that the client's version knows.
@@ -92,7 +97,7 @@ async def commit_all(
     return {"topics": _outcomes(topics, places, errors)}
 
 
-def _why_not(image: MetadataImage, topic: str, asked: Entity) -> ErrorCode:
+def _why_not(image: MetadataImage, topic: str, asked: KafkaMessage) -> ErrorCode:
     """Return the error that a partition gets whatever the state of the group is."""
     known = image.topics.get(topic)
     if known is None or not 0 <= asked.partition_index < len(known.partitions):
@@ -102,7 +107,9 @@ def _why_not(image: MetadataImage, topic: str, asked: Entity) -> ErrorCode:
     return ErrorCode.NONE
 
 
-async def _committed(view: BrokerView, commit: OffsetCommitRequest, known: Callable[[ErrorCode], ErrorCode]) -> Errors:
+async def _committed(
+    view: BrokerView, commit: OffsetCommitRequest, known: Callable[[ErrorCode], ErrorCode]
+) -> CommitErrors:
     try:
         # Only Kafka clients may commit negative offsets, so the limits of the SDK's requests do not apply to these.
         check_bounds(
@@ -112,7 +119,7 @@ async def _committed(view: BrokerView, commit: OffsetCommitRequest, known: Calla
             )
         )
         response = await view.ask(commit, OffsetCommitResponse)
-    except Refused as refused:
+    except ApiError as refused:
         response = OffsetCommitResponse(refused.error)
     if response.error is not ErrorCode.NONE:
         error = known(response.error)
@@ -126,7 +133,7 @@ def _known_to_commits(error: ErrorCode, version: int) -> ErrorCode:
     return ErrorCode.ILLEGAL_GENERATION if missing else error
 
 
-def _commit(name: str, topic: Entity, asked: Entity) -> CommitPartition:
+def _commit(name: str, topic: KafkaMessage, asked: KafkaMessage) -> CommitPartition:
     epoch = field(asked, "committed_leader_epoch", -1)
     return CommitPartition(
         topic=name,
@@ -138,11 +145,11 @@ def _commit(name: str, topic: Entity, asked: Entity) -> CommitPartition:
     )
 
 
-def _errors(done: Iterable[CommittedPartition]) -> Errors:
+def _errors(done: Iterable[CommittedPartition]) -> CommitErrors:
     return {(each.topic, each.partition): each.error for each in done}
 
 
-def _outcomes(topics: Sequence[Entity], places: Sequence[_Place], errors: Errors) -> list[Fields]:
+def _outcomes(topics: Sequence[KafkaMessage], places: Sequence[_Place], errors: CommitErrors) -> list[ResponseFields]:
     def outcome(place: _Place, number: int) -> ErrorCode:
         return ErrorCode.UNKNOWN_TOPIC_ID if place.name is None else errors.get((place.name, number), ErrorCode.NONE)
 
@@ -158,7 +165,9 @@ def _outcomes(topics: Sequence[Entity], places: Sequence[_Place], errors: Errors
     ]
 
 
-async def offset_fetch(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Answer:
+async def offset_fetch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> HandlerResponse:
     """Answer OffsetFetch for one group or, from version 8 on, for several (KIP-709).
 
     Without topics, it returns all offsets.
@@ -178,8 +187,14 @@ async def offset_fetch(view: BrokerView, caller: Caller, header: Header, request
 
 
 async def _fetched(
-    view: BrokerView, header: Header, asked: Entity, group_id: str, member_id: str | None, epoch: int, stable: bool
-) -> Callable[[], Fields]:
+    view: BrokerView,
+    header: RequestHeader,
+    asked: KafkaMessage,
+    group_id: str,
+    member_id: str | None,
+    epoch: int,
+    stable: bool,
+) -> Callable[[], ResponseFields]:
     """Fetch a group's offsets. The result builds the answer, which takes long for many partitions."""
     places = None if asked.topics is None else [_place(view, topic) for topic in asked.topics]
     wanted = None if places is None else _wanted(places, asked.topics)
@@ -188,11 +203,11 @@ async def _fetched(
     )
     try:
         response = await view.ask(fetch, OffsetFetchResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         response = OffsetFetchResponse(refused.error)
     error, offsets, known = response.error, response.partitions, view.image.topics
 
-    def build() -> Fields:
+    def build() -> ResponseFields:
         if places is None:
             topics = _everything(known, offsets, by_id=header.version >= 10)
         else:
@@ -202,7 +217,7 @@ async def _fetched(
     return build
 
 
-def _wanted(places: Sequence[_Place], topics: Sequence[Entity]) -> tuple[OffsetPartition, ...] | None:
+def _wanted(places: Sequence[_Place], topics: Sequence[KafkaMessage]) -> tuple[OffsetPartition, ...] | None:
     """Return the partitions to ask for, or None for all offsets of the group if the client names very many."""
     if sum(len(topic.partition_indexes) for topic in topics) > NAMED_MAX:
         return None
@@ -215,7 +230,7 @@ def _wanted(places: Sequence[_Place], topics: Sequence[Entity]) -> tuple[OffsetP
     )
 
 
-def _everything(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by_id: bool) -> list[Fields]:
+def _everything(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by_id: bool) -> list[ResponseFields]:
     topics: dict[str, list[FetchedOffset]] = {}
     for offset in offsets:
         topics.setdefault(offset.topic, []).append(offset)
@@ -229,11 +244,11 @@ def _everything(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by
 
 
 def _asked_for(
-    places: Sequence[_Place], topics: Sequence[Entity], offsets: Sequence[FetchedOffset], error: ErrorCode
-) -> list[Fields]:
+    places: Sequence[_Place], topics: Sequence[KafkaMessage], offsets: Sequence[FetchedOffset], error: ErrorCode
+) -> list[ResponseFields]:
     found = {(offset.topic, offset.partition): offset for offset in offsets}
 
-    def offset(place: _Place, number: int) -> Fields:
+    def offset(place: _Place, number: int) -> ResponseFields:
         if place.name is None:
             return _offset(FetchedOffset("", number, error=ErrorCode.UNKNOWN_TOPIC_ID))
         nothing = FetchedOffset(place.name, number, error=error)
@@ -245,7 +260,7 @@ def _asked_for(
     ]
 
 
-def _offset(found: FetchedOffset) -> Fields:
+def _offset(found: FetchedOffset) -> ResponseFields:
     return {
         "partition_index": found.partition,
         "committed_offset": -1 if found.offset is None else found.offset,
@@ -255,7 +270,9 @@ def _offset(found: FetchedOffset) -> Fields:
     }
 
 
-async def offset_delete(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def offset_delete(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer OffsetDelete (KIP-496)."""
     places = [_place(view, topic) for topic in request.topics]
     named = [OffsetPartition(t.name, p.partition_index) for t in request.topics for p in t.partitions]
@@ -263,7 +280,7 @@ async def offset_delete(view: BrokerView, caller: Caller, header: Header, reques
     unknown = {(each.topic, each.partition): ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for each in named}
     try:
         response = await view.ask(OffsetDeleteRequest(request.group_id, partitions), OffsetDeleteResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         response = OffsetDeleteResponse(refused.error)
     topics = _outcomes(request.topics, places, unknown | _errors(response.partitions))
     return {"error_code": response.error, "topics": [] if response.error else topics}

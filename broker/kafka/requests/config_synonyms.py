@@ -9,13 +9,13 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.log.model import BrokerId
-from ottla.protocol.records import ConfigEntry
+from ottla.protocol.admin import ConfigEntry
 from ottla.raft.metadata.config_rules import LONG_MAX
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 from ottla.raft.metadata.image import ALL_BROKERS, KAFKA, KAFKA_EXTERNAL, MetadataImage
 
-from ...config import Settings, setting_name
+from ...settings import Settings, setting_name
 
 _BROKER_NAMES = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults.items()}
 _NODE_DEFAULTS = {setting_name(field.name): field.default for field in msgspec.structs.fields(Settings)}

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     AlterConfigsRequest,
     ConfigEntry,
     ConfigOp,
@@ -14,6 +14,7 @@ from ottla.protocol.records import (
     DescribeConfigsRequest,
     DescribeConfigsResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.config_rules import CLUSTER_ONLY
 from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.group_configs import group_configs_at
@@ -21,10 +22,9 @@ from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
 from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.topic_rules import why_illegal_name
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, in_turns, repeated
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, in_turns, repeated
+from ..codec.header import RequestHeader
 from ..codec.sources import BROKER, GROUP, TOPIC, config_source, config_type
 from ..versions import ApiKey
 from ..view import BrokerView, failed, told_host
@@ -35,9 +35,9 @@ _OPERATIONS = ("set", "delete", "append", "subtract")
 
 
 class _Resource:
-    """The topic, broker or group of a config request. Raises Refused for other types of resources."""
+    """The topic, broker or group of a config request. Raises ApiError for other types of resources."""
 
-    def __init__(self, resource: Entity) -> None:
+    def __init__(self, resource: KafkaMessage) -> None:
         self.topic: str | None = None
         self.broker = ""
         self.group: str | None = None
@@ -45,18 +45,20 @@ class _Resource:
             self.topic = resource.resource_name
         elif resource.resource_type == GROUP:
             if not resource.resource_name:
-                raise Refused(ErrorCode.INVALID_REQUEST, "there are no configs for all groups: set those of brokers")
+                raise ApiError(ErrorCode.INVALID_REQUEST, "there are no configs for all groups: set those of brokers")
             self.group = resource.resource_name
         elif resource.resource_type == BROKER:
             self.broker = resource.resource_name
             if self.broker and not (self.broker.isascii() and self.broker.isdigit() and len(self.broker) <= 10):
-                raise Refused(ErrorCode.INVALID_REQUEST, f"the name of a broker is its node id, not {self.broker!r}")
+                raise ApiError(ErrorCode.INVALID_REQUEST, f"the name of a broker is its node id, not {self.broker!r}")
             self.broker = self.broker.lstrip("0")
         else:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"resources of type {resource.resource_type} are not supported")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"resources of type {resource.resource_type} are not supported")
 
 
-async def describe_configs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_configs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeConfigs.
 
     Repeated resources are described once, so that a short request cannot cause a huge response.
@@ -65,15 +67,17 @@ async def describe_configs(view: BrokerView, caller: Caller, header: Header, req
     return {"results": [await _described(view, caller, resource, request) async for resource in in_turns(asked)]}
 
 
-async def _described(view: BrokerView, caller: Caller, resource: Entity, request: Entity) -> Fields:
-    configs: list[Fields] = []
+async def _described(
+    view: BrokerView, caller: KafkaClient, resource: KafkaMessage, request: KafkaMessage
+) -> ResponseFields:
+    configs: list[ResponseFields] = []
     error, message = ErrorCode.NONE, None
     try:
         whose, wanted = _Resource(resource), resource.configuration_keys  # empty means all
         entries = [entry for entry in await _entries(view, caller, whose) if not wanted or entry.name in wanted]
         synonyms_of = await _synonyms(view, whose) if request.include_synonyms else lambda _: []
         configs = [_config(entry, synonyms_of(entry), request) for entry in entries]
-    except Refused as refused:
+    except ApiError as refused:
         error, message = failed(refused)
         error = _of_description(error, resource.resource_name)
     return {
@@ -85,7 +89,7 @@ async def _described(view: BrokerView, caller: Caller, resource: Entity, request
     }
 
 
-async def _entries(view: BrokerView, caller: Caller, whose: _Resource) -> Sequence[ConfigEntry]:
+async def _entries(view: BrokerView, caller: KafkaClient, whose: _Resource) -> Sequence[ConfigEntry]:
     asked = DescribeConfigsRequest(whose.topic, whose.broker, whose.group)
     entries = (await view.ask(asked, DescribeConfigsResponse)).configs
     if not whose.broker or (broker := view.image.brokers.get(BrokerId(int(whose.broker)))) is None:
@@ -114,7 +118,7 @@ def _of_description(error: ErrorCode, name: str) -> ErrorCode:
     return ErrorCode.INVALID_REQUEST if error is ErrorCode.BROKER_ID_NOT_REGISTERED else error
 
 
-def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: Entity) -> Fields:
+def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: KafkaMessage) -> ResponseFields:
     return {
         "name": config.name,
         "value": config.value,
@@ -127,38 +131,42 @@ def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: Entity) -
     }
 
 
-async def incremental_alter_configs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def incremental_alter_configs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer IncrementalAlterConfigs."""
     return await _alter(view, request, replace=False)
 
 
-async def alter_configs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def alter_configs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AlterConfigs, the older request: configs that it does not name are reset to their defaults."""
     return await _alter(view, request, replace=True)
 
 
-async def _alter(view: BrokerView, request: Entity, *, replace: bool) -> Fields:
+async def _alter(view: BrokerView, request: KafkaMessage, *, replace: bool) -> ResponseFields:
     twice = repeated((each.resource_type, each.resource_name) for each in request.resources)
     return {"responses": [await _altered(view, each, request, twice, replace=replace) for each in request.resources]}
 
 
 async def _altered(
-    view: BrokerView, resource: Entity, request: Entity, twice: set[tuple[int, str]], *, replace: bool
-) -> Fields:
+    view: BrokerView, resource: KafkaMessage, request: KafkaMessage, twice: set[tuple[int, str]], *, replace: bool
+) -> ResponseFields:
     error, message = ErrorCode.NONE, None
     try:
         whose = _Resource(resource)
         if (resource.resource_type, resource.resource_name) in twice:
-            raise Refused(ErrorCode.INVALID_REQUEST, "the resource is in the request twice")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "the resource is in the request twice")
         if again := repeated(config.name for config in resource.configs):
-            raise Refused(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(again))} is in the request twice")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(again))} is in the request twice")
         level = level_to_use(view.image)
         changes = tuple(change for change in map(_change, resource.configs) if not _is_void(change, whose, level))
         wanted = AlterConfigsRequest(
             whose.topic, whose.broker, changes, replace, bool(request.validate_only), group=whose.group
         )
         await view.ask(wanted, ConfigsAltered)
-    except Refused as refused:
+    except ApiError as refused:
         error, message = failed(refused)
     return {
         "error_code": error,
@@ -168,13 +176,13 @@ async def _altered(
     }
 
 
-def _change(config: Entity) -> ConfigOp:
+def _change(config: KafkaMessage) -> ConfigOp:
     number = field(config, "config_operation", 0)
     if not 0 <= number < len(_OPERATIONS):
-        raise Refused(ErrorCode.INVALID_REQUEST, f"config operation {number} does not exist")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"config operation {number} does not exist")
     operation = _OPERATIONS[number]
     if config.value is None and operation != "delete":
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{config.name} has no value")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{config.name} has no value")
     return ConfigOp(config.name, operation, "" if operation == "delete" else config.value)  # type: ignore[arg-type]
 
 
@@ -190,7 +198,9 @@ def _is_void(change: ConfigOp, whose: _Resource, level: int) -> bool:
     return change.op == "delete" and (change.key not in rules or (bool(whose.broker) and change.key in CLUSTER_ONLY))
 
 
-async def list_config_resources(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def list_config_resources(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ListConfigResources (KIP-1142). Version 0 asks only for client metrics, and there are none."""
     wanted = set(field(request, "resource_types", ())) if header.version else {0}
     everything = not wanted

@@ -1,9 +1,9 @@
 """The requests ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.consumer_groups import TopicPartitions
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_fields import FEW_MAX
-from ottla.protocol.groups import (
-    CLASSIC,
+from ottla.protocol.group_admin import (
     ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse,
     DeletedGroup,
@@ -16,13 +16,12 @@ from ottla.protocol.groups import (
     DescribeGroupsResponse,
     ListGroupsRequest,
     ListGroupsResponse,
-    TopicPartitions,
 )
+from ottla.protocol.group_fields import CLASSIC, FEW_MAX
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, pieces, uuid_of
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, pieces, uuid_of
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView
 
@@ -31,12 +30,14 @@ ALL_GROUP_OPERATIONS = sum(1 << operation for operation in (3, 6, 8))
 UNKNOWN_OPERATIONS = -(2**31)
 
 
-async def list_groups(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def list_groups(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ListGroups."""
     listing = ListGroupsRequest(field(request, "states_filter", ()), field(request, "types_filter", ()))
     try:
         response = await view.ask(listing, ListGroupsResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         response = ListGroupsResponse(refused.error)
     groups = [
         {
@@ -50,13 +51,15 @@ async def list_groups(view: BrokerView, caller: Caller, header: Header, request:
     return {"error_code": response.error, "groups": groups}
 
 
-async def describe_groups(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_groups(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeGroups."""
     groups: list[DescribedGroup] = []
     for some in pieces(request.groups, FEW_MAX):
         try:
             groups += (await view.ask(DescribeGroupsRequest(some), DescribeGroupsResponse, checked=True)).groups
-        except Refused as refused:
+        except ApiError as refused:
             groups += (DescribedGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(field(request, "include_authorized_operations", False))
     return {"groups": [_classic(group, header.version, operations) for group in groups]}
@@ -67,7 +70,7 @@ def group_operations(wanted: bool) -> int:
     return ALL_GROUP_OPERATIONS if wanted else UNKNOWN_OPERATIONS
 
 
-def _classic(group: DescribedGroup, version: int, operations: int) -> Fields:
+def _classic(group: DescribedGroup, version: int, operations: int) -> ResponseFields:
     """Return a group's description.
 
     Versions below 6 get the state Dead, and no error, for an unknown group (KIP-1043).
@@ -98,31 +101,35 @@ def _classic(group: DescribedGroup, version: int, operations: int) -> Fields:
     }
 
 
-async def delete_groups(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def delete_groups(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DeleteGroups."""
     deleted: list[DeletedGroup] = []
     for some in pieces(request.groups_names, FEW_MAX):
         try:
             deleted += (await view.ask(DeleteGroupsRequest(some), DeleteGroupsResponse, checked=True)).groups
-        except Refused as refused:
+        except ApiError as refused:
             deleted += (DeletedGroup(name, refused.error) for name in some)
     return {"results": [{"group_id": each.group_id, "error_code": each.error} for each in deleted]}
 
 
-async def consumer_group_describe(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def consumer_group_describe(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ConsumerGroupDescribe (KIP-848)."""
     groups: list[DescribedConsumerGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
             described = await view.ask(ConsumerGroupDescribeRequest(some), ConsumerGroupDescribeResponse, checked=True)
             groups += described.groups
-        except Refused as refused:
+        except ApiError as refused:
             groups += (DescribedConsumerGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(request.include_authorized_operations)
     return {"groups": [_consumer_group(view, group, operations) for group in groups]}
 
 
-def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations: int) -> Fields:
+def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations: int) -> ResponseFields:
     return {
         "error_code": group.error,
         "error_message": group.message or None,
@@ -136,7 +143,7 @@ def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations:
     }
 
 
-def _consumer(view: BrokerView, member: DescribedConsumer) -> Fields:
+def _consumer(view: BrokerView, member: DescribedConsumer) -> ResponseFields:
     return {
         "member_id": member.member_id,
         "instance_id": member.instance_id,
@@ -157,7 +164,7 @@ def java_host(host: str) -> str:
     return f"/{host}" if host else ""
 
 
-def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -> list[Fields]:
+def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]:
     names = view.image.topic_names
     return [
         {

@@ -1,12 +1,7 @@
 """The requests of group members, in the classic and the consumer protocol (KIP-345, KIP-394, KIP-848)."""
 
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_fields import FEW_MAX, STATIC_LEAVE_EPOCH
-from ottla.protocol.groups import (
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
-    FindCoordinatorRequest,
-    FindCoordinatorResponse,
+from ottla.broker.errors import ApiError
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
     JoinGroupRequest,
@@ -19,14 +14,20 @@ from ottla.protocol.groups import (
     MemberAssignment,
     SyncGroupRequest,
     SyncGroupResponse,
+)
+from ottla.protocol.consumer_groups import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.group_fields import FEW_MAX, STATIC_LEAVE_EPOCH
 from ottla.raft.metadata.image import KAFKA
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, duration, field, id_of, milliseconds, pieces, uuid_of
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView, failed
 
@@ -37,14 +38,16 @@ PROTOCOL_SAID_SINCE = 5
 """First version of SyncGroup that must contain the protocol (KIP-559)."""
 
 
-async def find_coordinator(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def find_coordinator(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer FindCoordinator for one key or, from version 4 on, for several (KIP-699)."""
     many = field(request, "coordinator_keys")
     keys = (request.key,) if many is None else many
     try:
         key_type = field(request, "key_type", _OF_GROUPS)
         if key_type not in (_OF_GROUPS, _OF_TRANSACTIONS):
-            raise Refused(ErrorCode.INVALID_REQUEST, "only groups and transactional ids have coordinators")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "only groups and transactional ids have coordinators")
         transactions = key_type == _OF_TRANSACTIONS
         found = [
             _coordinator(view, caller, c.group_id, c.error, c.message or None, c.node_id)
@@ -53,14 +56,14 @@ async def find_coordinator(view: BrokerView, caller: Caller, header: Header, req
                 await view.ask(FindCoordinatorRequest(some, transactions), FindCoordinatorResponse, checked=True)
             ).coordinators
         ]
-    except Refused as refused:
+    except ApiError as refused:
         found = [_coordinator(view, caller, key, *failed(refused), None) for key in keys]
     return {"coordinators": found} if many is not None else found[0]
 
 
 def _coordinator(
-    view: BrokerView, caller: Caller, key: str, error: ErrorCode, message: str | None, node_id: int | None
-) -> Fields:
+    view: BrokerView, caller: KafkaClient, key: str, error: ErrorCode, message: str | None, node_id: int | None
+) -> ResponseFields:
     address = None if node_id is None else view.address(caller, node_id)  # type: ignore[arg-type]
     if error is ErrorCode.NONE and address is None:
         listener = "Kafka listener" if caller.listener == KAFKA else "external Kafka listener"
@@ -76,7 +79,9 @@ def _coordinator(
     }
 
 
-async def join_group(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def join_group(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer JoinGroup. Clients below version 4 do not expect to get a member id before they join."""
     session_timeout_ms = milliseconds(request.session_timeout)
     rebalance = field(request, "rebalance_timeout")
@@ -95,7 +100,7 @@ async def join_group(view: BrokerView, caller: Caller, header: Header, request: 
     )
     try:
         joined = await view.ask(join, JoinGroupResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         joined = JoinGroupResponse(refused.error, message=str(refused))
     nothing = None if header.version >= NULL_PROTOCOL_SINCE else ""
     return {
@@ -113,7 +118,9 @@ async def join_group(view: BrokerView, caller: Caller, header: Header, request: 
     }
 
 
-async def sync_group(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def sync_group(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer SyncGroup."""
     sync = SyncGroupRequest(
         group_id=request.group_id,
@@ -126,11 +133,11 @@ async def sync_group(view: BrokerView, caller: Caller, header: Header, request: 
     )
     try:
         if header.version >= PROTOCOL_SAID_SINCE and None in (sync.protocol_type, sync.protocol_name):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the request must contain the group's protocol type and name"
             )
         synced = await view.ask(sync, SyncGroupResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         synced = SyncGroupResponse(refused.error, message=str(refused))
     return {
         "error_code": synced.error,
@@ -140,18 +147,22 @@ async def sync_group(view: BrokerView, caller: Caller, header: Header, request: 
     }
 
 
-async def heartbeat(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def heartbeat(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer Heartbeat."""
     beat = HeartbeatRequest(
         request.group_id, request.generation_id, request.member_id, field(request, "group_instance_id")
     )
     try:
         return {"error_code": (await view.ask(beat, HeartbeatResponse, checked=True)).error}
-    except Refused as refused:
+    except ApiError as refused:
         return {"error_code": refused.error}
 
 
-async def leave_group(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def leave_group(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer LeaveGroup for one member or, from version 3 on, for several (KIP-345)."""
     several = field(request, "members")
     leaving = (
@@ -161,7 +172,7 @@ async def leave_group(view: BrokerView, caller: Caller, header: Header, request:
     )
     try:
         left = await view.ask(LeaveGroupRequest(request.group_id, leaving), LeaveGroupResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         return {"error_code": refused.error, "members": []}
     error = left.error
     if several is not None and error is ErrorCode.UNKNOWN_MEMBER_ID and not left.members:  # there is no such group
@@ -178,7 +189,9 @@ async def leave_group(view: BrokerView, caller: Caller, header: Header, request:
     return {"error_code": error, "members": members}
 
 
-async def consumer_group_heartbeat(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def consumer_group_heartbeat(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ConsumerGroupHeartbeat. A missing pattern means no change, and an empty one means no pattern."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     owned = request.topic_partitions
@@ -200,9 +213,9 @@ async def consumer_group_heartbeat(view: BrokerView, caller: Caller, header: Hea
     )
     try:
         if request.member_epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
-            raise Refused(ErrorCode.INVALID_REQUEST, "only a member with an instance id can leave with epoch -2")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "only a member with an instance id can leave with epoch -2")
         answer = await view.ask(beat, ConsumerGroupHeartbeatResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         answer = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused))
     return {
         "error_code": answer.error,
@@ -214,7 +227,7 @@ async def consumer_group_heartbeat(view: BrokerView, caller: Caller, header: Hea
     }
 
 
-def _partitions(assignment: tuple[TopicPartitions, ...]) -> list[Fields]:
+def _partitions(assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]:
     return [{"topic_id": uuid_of(each.topic_id), "partitions": each.partitions} for each in assignment]
 
 

@@ -5,18 +5,20 @@ Kafka's coordinators also send it. Those of this broker use their own streams.
 
 from typing import Any
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.hanging_transactions import AbortHangingRequest, AbortHangingResponse
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView
 
 
-async def write_txn_markers(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def write_txn_markers(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Abort hanging transactions. Anything else is refused."""
     markers = []
     for marker in request.markers:
@@ -31,7 +33,7 @@ async def write_txn_markers(view: BrokerView, caller: Caller, header: Header, re
     return {"markers": markers}
 
 
-async def _write(view: BrokerView, marker: Entity, topic: str, partition: int) -> dict[str, Any]:
+async def _write(view: BrokerView, marker: KafkaMessage, topic: str, partition: int) -> dict[str, Any]:
     error = ErrorCode.NONE
     if marker.transaction_result:  # only the coordinator knows whether to commit
         error = ErrorCode.INVALID_REQUEST
@@ -40,9 +42,9 @@ async def _write(view: BrokerView, marker: Entity, topic: str, partition: int) -
         asked = AbortHangingRequest(topic, partition, marker.producer_id, *epochs)
         try:
             await view.ask(asked, AbortHangingResponse, checked=True)
-        except Refused as refused:
+        except ApiError as refused:
             error = refused.error
     return {"partition_index": partition, "error_code": error}
 
 
-HANDLERS = {ApiKey.WRITE_TXN_MARKERS: write_txn_markers}
+MARKER_HANDLERS = {ApiKey.WRITE_TXN_MARKERS: write_txn_markers}

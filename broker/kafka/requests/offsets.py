@@ -3,7 +3,7 @@
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.records import (
+from ottla.protocol.offsets import (
     AT_TIME,
     EARLIEST,
     LATEST,
@@ -19,10 +19,10 @@ from ottla.protocol.records import (
 )
 from ottla.protocol.replicas import EpochEnd, EpochQuery, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
 
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, milliseconds, repeated
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, milliseconds, repeated
 from ..codec.fetch_request import READ_COMMITTED
-from ..codec.header import Header
+from ..codec.header import RequestHeader
 from ..produce import NO_TOPIC
 from ..versions import ApiKey
 from ..view import BrokerView
@@ -36,7 +36,9 @@ _SINCE = {_MAX_TIME: 7, _EARLIEST_LOCAL: 8, _LATEST_TIERED: 9}
 _POSITIONS = {_LATEST: LATEST, _EARLIEST: EARLIEST, _MAX_TIME: MAX_TIME, _EARLIEST_LOCAL: EARLIEST}
 
 
-async def list_offsets(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def list_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ListOffsets."""
     if len(view.image.brokers) > 1:  # the client may know a new partition from another node
         named = [(topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions]
@@ -47,7 +49,7 @@ async def list_offsets(view: BrokerView, caller: Caller, header: Header, request
     results = iter(response.partitions)
     twice = repeated((topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions)
 
-    def offset(topic: str, asked: Entity, result: OffsetResult) -> Fields:
+    def offset(topic: str, asked: KafkaMessage, result: OffsetResult) -> ResponseFields:
         nothing = {"partition_index": result.partition, "timestamp": -1, "offset": -1, "leader_epoch": -1}
         if (topic, asked.partition_index) in twice:
             return {**nothing, "error_code": ErrorCode.INVALID_REQUEST}
@@ -63,7 +65,7 @@ async def list_offsets(view: BrokerView, caller: Caller, header: Header, request
     }
 
 
-def _query(view: BrokerView, topic: str, asked: Entity) -> OffsetQuery:
+def _query(view: BrokerView, topic: str, asked: KafkaMessage) -> OffsetQuery:
     known = view.image.topics.get(topic)
     epoch = field(asked, "current_leader_epoch", -1)
     position = AT_TIME if asked.timestamp >= 0 else _POSITIONS.get(asked.timestamp, "")
@@ -76,7 +78,7 @@ def _query(view: BrokerView, topic: str, asked: Entity) -> OffsetQuery:
     )
 
 
-def _offset(asked: Entity, result: OffsetResult, header: Header) -> Fields:
+def _offset(asked: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ResponseFields:
     found = result.offset is not None
     told = result.timestamp_ms is not None and (asked.timestamp >= 0 or asked.timestamp == _MAX_TIME)
     return {
@@ -88,7 +90,7 @@ def _offset(asked: Entity, result: OffsetResult, header: Header) -> Fields:
     }
 
 
-def _error(asked: Entity, result: OffsetResult, header: Header) -> ErrorCode:
+def _error(asked: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ErrorCode:
     """Return the error for the client.
 
     There is no tiered storage, so its latest offset is not found.
@@ -105,7 +107,9 @@ def by_name(error: ErrorCode) -> ErrorCode:
     return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if error is ErrorCode.UNKNOWN_TOPIC_ID else error
 
 
-async def offset_for_leader_epoch(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def offset_for_leader_epoch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer OffsetForLeaderEpoch with the end offset of each epoch (KIP-320)."""
     queries = []
     for topic in request.topics:
@@ -131,7 +135,7 @@ async def offset_for_leader_epoch(view: BrokerView, caller: Caller, header: Head
     }
 
 
-def _epoch_end(asked: Entity, result: EpochEnd) -> Fields:
+def _epoch_end(asked: KafkaMessage, result: EpochEnd) -> ResponseFields:
     known = asked.leader_epoch >= 0
     return {
         "error_code": by_name(result.error),
@@ -141,7 +145,9 @@ def _epoch_end(asked: Entity, result: EpochEnd) -> Fields:
     }
 
 
-async def delete_records(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def delete_records(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DeleteRecords (KIP-107). Offset -1 means the high watermark."""
     targets: list[DeleteRecordsPartition] = []
     for topic in request.topics:
@@ -165,7 +171,7 @@ async def delete_records(view: BrokerView, caller: Caller, header: Header, reque
     }
 
 
-def _deleted(topic: str, asked: Entity, result: DeleteRecordsResult) -> Fields:
+def _deleted(topic: str, asked: KafkaMessage, result: DeleteRecordsResult) -> ResponseFields:
     error = by_name(result.error)
     if error is ErrorCode.NONE and asked.offset < -1:  # nothing was deleted
         error = ErrorCode.OFFSET_OUT_OF_RANGE

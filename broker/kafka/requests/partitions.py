@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     MAX_PLACES,
     AlterPartitionReassignmentsRequest,
     ElectLeadersRequest,
@@ -12,6 +12,7 @@ from ottla.protocol.records import (
     PartitionName,
     PartitionsChangedResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.replicas import (
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
@@ -22,20 +23,21 @@ from ottla.protocol.replicas import (
 )
 from ottla.raft.metadata.image import MetadataImage
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, pieces
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, pieces
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView, failed
 
 _UNCLEAN = 1
-Outcome = dict[tuple[str, int], tuple[ErrorCode, str | None]]
+PartitionErrors = dict[tuple[str, int], tuple[ErrorCode, str | None]]
 
 
-async def alter_partition_reassignments(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def alter_partition_reassignments(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AlterPartitionReassignments (KIP-455)."""
-    outcome: Outcome = {}
+    outcome: PartitionErrors = {}
     moves = []
     for topic in request.topics:
         for asked in topic.partitions:
@@ -63,7 +65,9 @@ async def alter_partition_reassignments(view: BrokerView, caller: Caller, header
     }
 
 
-async def list_partition_reassignments(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def list_partition_reassignments(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ListPartitionReassignments with the reassignments in progress."""
     image = view.image
     asked = None if request.topics is None else {topic.name: set(topic.partition_indexes) for topic in request.topics}
@@ -86,14 +90,16 @@ async def list_partition_reassignments(view: BrokerView, caller: Caller, header:
     return {"error_code": ErrorCode.NONE, "error_message": None, "topics": topics}
 
 
-async def elect_leaders(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def elect_leaders(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ElectLeaders (KIP-460).
 
     Null means all partitions. Those that need no election are then left out of the response.
     """
     everything = request.topic_partitions is None
     places = list(_every_partition(view.image)) if everything else _named(request.topic_partitions)
-    outcome: Outcome = {}
+    outcome: PartitionErrors = {}
     known = [place for place in places if place[0] in view.image.topics]
     outcome.update({place: _unknown(place[0]) for place in places if place[0] not in view.image.topics})
     for some in pieces(known, MAX_PLACES):
@@ -101,7 +107,7 @@ async def elect_leaders(view: BrokerView, caller: Caller, header: Header, reques
             tuple(PartitionName(*place) for place in some), unclean=field(request, "election_type", 0) == _UNCLEAN
         )
         await _carry_out(view, wanted, some, outcome)
-    topics: dict[str, list[Fields]] = {}
+    topics: dict[str, list[ResponseFields]] = {}
     for name, number in places:
         error = outcome.get((name, number), (ErrorCode.NONE, None))[0]
         if not (everything and error is ErrorCode.ELECTION_NOT_NEEDED):
@@ -117,7 +123,7 @@ def _every_partition(image: MetadataImage) -> Iterator[tuple[str, int]]:
         yield from ((name, number) for number in range(len(topic.partitions)))
 
 
-def _named(topics: tuple[Entity, ...]) -> list[tuple[str, int]]:
+def _named(topics: tuple[KafkaMessage, ...]) -> list[tuple[str, int]]:
     return list(dict.fromkeys((topic.topic, number) for topic in topics for number in topic.partitions))
 
 
@@ -125,11 +131,11 @@ async def _carry_out(
     view: BrokerView,
     wanted: AlterPartitionReassignmentsRequest | ElectLeadersRequest,
     places: Sequence[tuple[str, int]],
-    outcome: Outcome,
+    outcome: PartitionErrors,
 ) -> None:
     try:
         response = await view.ask(wanted, PartitionsChangedResponse)
-    except Refused as refused:
+    except ApiError as refused:
         outcome.update(dict.fromkeys(places, failed(refused)))
         return
     outcome.update({(each.topic, each.partition): (each.error, each.message or None) for each in response.failed})
@@ -139,12 +145,14 @@ def _unknown(name: str) -> tuple[ErrorCode, str]:
     return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}"
 
 
-def _result(key: str, outcome: Outcome, name: str, number: int) -> Fields:
+def _result(key: str, outcome: PartitionErrors, name: str, number: int) -> ResponseFields:
     error, message = outcome.get((name, number), (ErrorCode.NONE, None))
     return {key: number, "error_code": error, "error_message": message}
 
 
-async def alter_replica_log_dirs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def alter_replica_log_dirs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AlterReplicaLogDirs for this broker (KIP-113). Of two directories for a replica, the last one counts."""
     wanted = {
         (topic.name, number): directory.path
@@ -152,19 +160,21 @@ async def alter_replica_log_dirs(view: BrokerView, caller: Caller, header: Heade
         for topic in directory.topics
         for number in topic.partitions
     }
-    topics: dict[str, list[Fields]] = {}
+    topics: dict[str, list[ResponseFields]] = {}
     for some in pieces([ReplicaDirectory(*place, path) for place, path in wanted.items()], MAX_PLACES):
         try:
             response = await view.ask(AlterReplicaLogDirsRequest(some), AlterReplicaLogDirsResponse)
             errors = [result.error for result in response.replicas]
-        except Refused as refused:
+        except ApiError as refused:
             errors = [refused.error] * len(some)
         for asked, error in zip(some, errors, strict=True):
             topics.setdefault(asked.topic, []).append({"partition_index": asked.partition, "error_code": error})
     return {"results": [{"topic_name": name, "partitions": results} for name, results in topics.items()]}
 
 
-async def describe_log_dirs(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_log_dirs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeLogDirs for this broker (KIP-113)."""
     response = await view.ask(DescribeLogDirsRequest(), DescribeLogDirsResponse)
     asked = None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}
@@ -174,8 +184,8 @@ async def describe_log_dirs(view: BrokerView, caller: Caller, header: Header, re
     }
 
 
-def _directory(directory: LogDirectory, asked: dict[str, set[int]] | None) -> Fields:
-    topics: dict[str, list[Fields]] = {}
+def _directory(directory: LogDirectory, asked: dict[str, set[int]] | None) -> ResponseFields:
+    topics: dict[str, list[ResponseFields]] = {}
     for log in directory.logs:
         if asked is None or log.partition in asked.get(log.topic, ()):
             topics.setdefault(log.topic, []).append(

@@ -1,15 +1,15 @@
 """The requests InitProducerId and DescribeProducers."""
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import InitProducerIdRequest, InitProducerIdResponse
+from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.replicas import DescribeProducersRequest, DescribeProducersResponse, PartitionProducers
 from ottla.protocol.transactions import InitTransactionsRequest
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, milliseconds
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, milliseconds
+from ..codec.header import RequestHeader
 from ..produce import NO_TOPIC
 from ..versions import ApiKey
 from ..view import BrokerView
@@ -17,7 +17,9 @@ from .offsets import by_name
 from .transactions import ask_coordinator
 
 
-async def init_producer_id(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def init_producer_id(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer InitProducerId with a new id and epoch 0.
 
     Producers without transactions raise the epoch of a known id themselves (KIP-360).
@@ -26,12 +28,12 @@ async def init_producer_id(view: BrokerView, caller: Caller, header: Header, req
         return await _take_over(view, header, request)
     try:
         given = await view.ask(InitProducerIdRequest(), InitProducerIdResponse)
-    except Refused as refused:
+    except ApiError as refused:
         return _identity(refused.error, -1, -1)
     return _identity(ErrorCode.NONE, given.producer_id, given.producer_epoch)
 
 
-async def _take_over(view: BrokerView, header: Header, request: Entity) -> Fields:
+async def _take_over(view: BrokerView, header: RequestHeader, request: KafkaMessage) -> ResponseFields:
     """Give a transactional id to this producer."""
     known = (field(request, "producer_id", -1), field(request, "producer_epoch", -1))
     asked = InitTransactionsRequest(
@@ -45,11 +47,13 @@ async def _take_over(view: BrokerView, header: Header, request: Entity) -> Field
     return _identity(given.error, given.producer_id, given.producer_epoch)
 
 
-def _identity(error: ErrorCode, producer_id: int, epoch: int) -> Fields:
+def _identity(error: ErrorCode, producer_id: int, epoch: int) -> ResponseFields:
     return {"error_code": error, "producer_id": producer_id, "producer_epoch": epoch}
 
 
-async def describe_producers(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_producers(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeProducers (KIP-664)."""
     asked: list[tuple[TopicId, int]] = []
     for topic in request.topics:
@@ -65,7 +69,7 @@ async def describe_producers(view: BrokerView, caller: Caller, header: Header, r
     }
 
 
-def _producers(result: PartitionProducers) -> Fields:
+def _producers(result: PartitionProducers) -> ResponseFields:
     return {
         "partition_index": result.partition,
         "error_code": by_name(result.error),
@@ -84,4 +88,4 @@ def _producers(result: PartitionProducers) -> Fields:
     }
 
 
-HANDLERS = {ApiKey.INIT_PRODUCER_ID: init_producer_id, ApiKey.DESCRIBE_PRODUCERS: describe_producers}
+PRODUCER_HANDLERS = {ApiKey.INIT_PRODUCER_ID: init_producer_id, ApiKey.DESCRIBE_PRODUCERS: describe_producers}

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.quotas import (
     ANY,
@@ -13,10 +14,9 @@ from ottla.protocol.security.quotas import (
 )
 from ottla.protocol.security.users import AT_ONCE
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, pieces, repeated
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, pieces, repeated
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView, failed
 
@@ -25,12 +25,14 @@ _EXACT, _DEFAULT, _SPECIFIED = 0, 1, 2
 _TYPES = ("user", "client-id", "ip")
 
 
-async def describe_quotas(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_quotas(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeClientQuotas. A strict filter selects only entities with exactly the named types."""
     try:
         wanted = _filter_of(request.components)
         found = await view.ask(ListQuotasRequest(), ListQuotasResponse)
-    except Refused as refused:
+    except ApiError as refused:
         error, message = failed(refused)
         return {"error_code": error, "error_message": message, "entries": None}
     entries = [
@@ -41,20 +43,20 @@ async def describe_quotas(view: BrokerView, caller: Caller, header: Header, requ
     return {"error_code": ErrorCode.NONE, "error_message": None, "entries": entries}
 
 
-def _filter_of(components: tuple[Entity, ...]) -> dict[str, str | None]:
-    """Return the wanted name for each type, or None for any. Raises Refused."""
+def _filter_of(components: tuple[KafkaMessage, ...]) -> dict[str, str | None]:
+    """Return the wanted name for each type, or None for any. Raises ApiError."""
     wanted: dict[str, str | None] = {}
     for each in components:
         if each.entity_type not in _TYPES:
             known = ErrorCode.UNSUPPORTED_VERSION if each.entity_type else ErrorCode.INVALID_REQUEST
-            raise Refused(known, f"there are no quotas for {each.entity_type!r}")
+            raise ApiError(known, f"there are no quotas for {each.entity_type!r}")
         if each.entity_type in wanted:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"{each.entity_type} is in the filter twice")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{each.entity_type} is in the filter twice")
         if each.match_type not in (_EXACT, _DEFAULT, _SPECIFIED) or (each.match is None) == (each.match_type == _EXACT):
-            raise Refused(ErrorCode.INVALID_REQUEST, f"the filter for {each.entity_type} is not valid")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"the filter for {each.entity_type} is not valid")
         wanted[each.entity_type] = {_EXACT: each.match, _DEFAULT: ANY}.get(each.match_type)
     if "ip" in wanted and len(wanted) > 1:
-        raise Refused(ErrorCode.INVALID_REQUEST, "a filter for addresses cannot name users or client ids, too")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a filter for addresses cannot name users or client ids, too")
     return wanted
 
 
@@ -64,11 +66,13 @@ def _matches(entity: dict[str, str], wanted: dict[str, str | None], *, strict: b
     return all(kind in entity and name in (None, entity[kind]) for kind, name in wanted.items())
 
 
-def _entity(entity: tuple[tuple[str, str], ...]) -> list[Fields]:
+def _entity(entity: tuple[tuple[str, str], ...]) -> list[ResponseFields]:
     return [{"entity_type": kind, "entity_name": None if name == ANY else name} for kind, name in entity]
 
 
-async def alter_quotas(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def alter_quotas(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AlterClientQuotas."""
     entities = [tuple((each.entity_type, each.entity_name) for each in entry.entity) for entry in request.entries]
     twice = repeated(frozenset(entity) for entity in entities)
@@ -77,16 +81,16 @@ async def alter_quotas(view: BrokerView, caller: Caller, header: Header, request
     for number, (entity, entry) in enumerate(zip(entities, request.entries, strict=True)):
         try:
             if frozenset(entity) in twice:
-                raise Refused(ErrorCode.INVALID_REQUEST, "the entity is in the request twice")
+                raise ApiError(ErrorCode.INVALID_REQUEST, "the entity is in the request twice")
             valid.append((number, _change(entity, entry.ops)))
-        except Refused as refused:
+        except ApiError as refused:
             outcomes[number] = failed(refused)
     for piece in pieces(valid, AT_ONCE):
         asked = AlterQuotasRequest(tuple(change for _, change in piece), validate_only=request.validate_only)
         try:
             for each in (await view.ask(asked, QuotasAltered, checked=True)).failed:
                 outcomes[piece[each.number][0]] = each.error, each.message
-        except Refused as refused:
+        except ApiError as refused:
             for number, _ in piece:
                 outcomes[number] = failed(refused)
     named = ([{"entity_type": kind, "entity_name": name} for kind, name in entity] for entity in entities)
@@ -99,14 +103,14 @@ async def alter_quotas(view: BrokerView, caller: Caller, header: Header, request
 
 
 def _change(entity: tuple[tuple[str, str | None], ...], ops: Any) -> QuotaChange:
-    """Convert the operations on one entity. Raises Refused."""
+    """Convert the operations on one entity. Raises ApiError."""
     for kind, name in entity:
         if kind not in _TYPES:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"there are no quotas for {kind!r}")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"there are no quotas for {kind!r}")
         if name == "":
-            raise Refused(ErrorCode.INVALID_REQUEST, f"the name of the {kind} is empty")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"the name of the {kind} is empty")
     if double := repeated(op.key for op in ops):
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(double))} is in the request twice")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(double))} is in the request twice")
     limits = {op.key: None if op.remove else op.value for op in ops}
     return QuotaChange(tuple((kind, ANY if name is None else name) for kind, name in entity), limits)
 

@@ -4,18 +4,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.quotas import CONSUME
 
 from ...control.queue_messages import SharePartitionKey
-from ...queue.job import Settled, Taken
-from ...queue.orders import Order, Said, Took
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, duration, field, id_of, milliseconds, uuid_of
-from ..codec.header import Header
+from ...queue.job import AcknowledgeType, AcquiredRange
+from ...queue.orders import AcknowledgementBatch, ShareFetch, ShareFetchResult
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, uuid_of
+from ..codec.header import RequestHeader
 from ..enforcement import require
 from ..share_sessions import FINAL, FIRST, ShareSession
 from ..throttling import charge
@@ -30,11 +30,11 @@ BATCHES = 0
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 """Types of acknowledgements. A gap is an offset for which the member has got no record."""
 _HOW = {
-    GAP: Settled.ACK,
-    ACCEPT: Settled.ACK,
-    RELEASE: Settled.RETRY,
-    REJECT: Settled.REJECT,
-    RENEW: Settled.RENEW,
+    GAP: AcknowledgeType.ACK,
+    ACCEPT: AcknowledgeType.ACK,
+    RELEASE: AcknowledgeType.RETRY,
+    REJECT: AcknowledgeType.REJECT,
+    RENEW: AcknowledgeType.RENEW,
 }
 _HIDDEN = frozenset(
     {ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.CORRUPT_MESSAGE}
@@ -42,39 +42,41 @@ _HIDDEN = frozenset(
 """Errors of a partition that pass, and that Java's client does not expect. It gets no records instead."""
 
 
-class Acks(NamedTuple):
+class PartitionAcknowledgements(NamedTuple):
     """A member's words about one partition. ``error`` is that of a list that makes no sense."""
 
     key: SharePartitionKey
-    said: list[Said]
+    said: list[AcknowledgementBatch]
     error: ErrorCode = ErrorCode.NONE
 
 
-async def share_fetch(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def share_fetch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ShareFetch."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
     renews = field(request, "is_renew_ack", False)
     try:
         _check(group, member)
         if renews and (milliseconds(request.max_wait) or request.min_bytes or request.max_bytes or request.max_records):
-            raise Refused(ErrorCode.INVALID_REQUEST, "a request that renews locks fetches nothing")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "a request that renews locks fetches nothing")
         acks = _acks(group, member, request.topics, renews=renews)
         if epoch == FIRST and acks:
-            raise Refused(ErrorCode.INVALID_REQUEST, "a first request has nothing to acknowledge")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "a first request has nothing to acknowledge")
         session = _session(view, caller, (group, member), epoch)
-    except Refused as refused:
+    except ApiError as refused:
         return _refusal(refused)
     _update(session, request)
     keys = _keys(group, session)
     denied = _denied(view, caller, keys)
-    acks = [Acks(ack.key, [], denied[ack.key].error) if ack.key in denied else ack for ack in acks]
+    acks = [PartitionAcknowledgements(ack.key, [], denied[ack.key].error) if ack.key in denied else ack for ack in acks]
     said = [each for ack in acks for each in ack.said]
     if epoch == FINAL:
         errors = await view.api.queues.settle(said)
         await view.api.queues.release(keys, member)
         return _answer(view, caller, group, {}, {}, _ack_errors(acks, errors))
     only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
-    order = Order(
+    order = ShareFetch(
         tuple(key for key in keys if key not in denied),
         member,
         0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
@@ -85,28 +87,32 @@ async def share_fetch(view: BrokerView, caller: Caller, header: Header, request:
     )
     try:
         took = await _take_while_authorized(view, caller, group, order, said)
-    except Refused as refused:
+    except ApiError as refused:
         if refused.error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
             return _refusal(refused)
-        took = Took([], _denied(view, caller, order.keys), [], (refused.error,) * len(said))
+        took = ShareFetchResult([], _denied(view, caller, order.keys), [], (refused.error,) * len(said))
     records = {each.served.key: (each.taken, b"".join(each.batches)) for each in took.handfuls}
     charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
     failed = {key: error for key, error in took.refused.items() if error.error not in _HIDDEN} | denied
     return _answer(view, caller, group, records, failed, _ack_errors(acks, took.settled))
 
 
-def _denied(view: BrokerView, caller: Caller, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Refused]:
+def _denied(
+    view: BrokerView, caller: KafkaClient, keys: Sequence[SharePartitionKey]
+) -> dict[SharePartitionKey, ApiError]:
     """Return the partitions of a session that the client may not read. A request names only those that are new."""
     if not caller.is_judged:
         return {}
     topics = filter(None, map(view.image.topic_by_id, {key.topic_id for key in keys}))
     denied = {topic.topic_id for topic in topics if not caller.is_permitted("read", "topic", topic.name)}
-    refused = Refused(ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not read this topic")
+    refused = ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not read this topic")
     return {key: refused for key in keys if key.topic_id in denied}
 
 
-async def _take_while_authorized(view: BrokerView, caller: Caller, group: str, order: Order, said: list[Said]) -> Took:
-    """Acquire records. Raises Refused if the client loses a permission meanwhile."""
+async def _take_while_authorized(
+    view: BrokerView, caller: KafkaClient, group: str, order: ShareFetch, said: list[AcknowledgementBatch]
+) -> ShareFetchResult:
+    """Acquire records. Raises ApiError if the client loses a permission meanwhile."""
 
     def authorize() -> None:
         require(caller, "read", "group", group)
@@ -119,22 +125,24 @@ async def _take_while_authorized(view: BrokerView, caller: Caller, group: str, o
         return await view.api.queues.take(order, said)
 
 
-async def share_acknowledge(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def share_acknowledge(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ShareAcknowledge."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
     try:
         _check(group, member)
         if epoch == FIRST:
-            raise Refused(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "a session does not begin with acknowledgements")
+            raise ApiError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "a session does not begin with acknowledgements")
         session = view.share_sessions.use(caller, (group, member), epoch)
         acks = _acks(group, member, request.topics, renews=field(request, "is_renew_ack", False))
-    except Refused as refused:
+    except ApiError as refused:
         return _refusal(refused)
     errors = await view.api.queues.settle([each for ack in acks for each in ack.said])
     if epoch == FINAL:
         await view.api.queues.release(_keys(group, session), member)
     found = _ack_errors(acks, errors)
-    leaders = {key: Refused(error, "") for key, error in found.items() if error is ErrorCode.NOT_LEADER_OR_FOLLOWER}
+    leaders = {key: ApiError(error, "") for key, error in found.items() if error is ErrorCode.NOT_LEADER_OR_FOLLOWER}
     partitions = {
         key: {"partition_index": key.partition, "error_code": error, "current_leader": _leader(view.image, key)}
         for key, error in found.items()
@@ -150,14 +158,14 @@ async def share_acknowledge(view: BrokerView, caller: Caller, header: Header, re
 
 def _check(group: str, member: str) -> None:
     if not group or not 0 < len(member) <= MEMBER_MAX:
-        raise Refused(ErrorCode.INVALID_REQUEST, "the request needs a group, and a member id of up to 36 characters")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "the request needs a group, and a member id of up to 36 characters")
 
 
-def _session(view: BrokerView, caller: Caller, name: tuple[str, str], epoch: int) -> ShareSession:
+def _session(view: BrokerView, caller: KafkaClient, name: tuple[str, str], epoch: int) -> ShareSession:
     return view.share_sessions.open(caller, name) if epoch == FIRST else view.share_sessions.use(caller, name, epoch)
 
 
-def _update(session: ShareSession, request: Entity) -> None:
+def _update(session: ShareSession, request: KafkaMessage) -> None:
     for topic in request.forgotten_topics_data:
         for number in topic.partitions:
             session.partitions.pop(TopicIdPartition(id_of(topic.topic_id) or "", number), None)  # type: ignore[arg-type]
@@ -177,7 +185,7 @@ def _keys(group: str, session: ShareSession) -> tuple[SharePartitionKey, ...]:
 # --- acknowledgements ------------------------------------------------------------------------------------------------
 
 
-def _acks(group: str, member: str, topics: Sequence[Entity], *, renews: bool) -> list[Acks]:
+def _acks(group: str, member: str, topics: Sequence[KafkaMessage], *, renews: bool) -> list[PartitionAcknowledgements]:
     """Return what a request says of jobs, for each partition of which it says something."""
     found = []
     for topic in topics:
@@ -187,13 +195,15 @@ def _acks(group: str, member: str, topics: Sequence[Entity], *, renews: bool) ->
             key = SharePartitionKey(group, id_of(topic.topic_id) or "", partition.partition_index)  # type: ignore[arg-type]
             try:
                 said = list(_said(key, member, partition.acknowledgement_batches, renews=renews))
-                found.append(Acks(key, said))
+                found.append(PartitionAcknowledgements(key, said))
             except ValueError:
-                found.append(Acks(key, [], ErrorCode.INVALID_REQUEST))
+                found.append(PartitionAcknowledgements(key, [], ErrorCode.INVALID_REQUEST))
     return found
 
 
-def _said(key: SharePartitionKey, member: str, batches: Sequence[Entity], *, renews: bool) -> Iterator[Said]:
+def _said(
+    key: SharePartitionKey, member: str, batches: Sequence[KafkaMessage], *, renews: bool
+) -> Iterator[AcknowledgementBatch]:
     """Return what a member says of the jobs of a partition. Raises ValueError if the list makes no sense."""
     before = -1
     for batch in batches:
@@ -204,14 +214,16 @@ def _said(key: SharePartitionKey, member: str, batches: Sequence[Entity], *, ren
             raise ValueError("an unknown type")
         before = last
         if len(types) == 1:
-            yield Said(key, first, last, _HOW[types[0]], member=member)
+            yield AcknowledgementBatch(key, first, last, _HOW[types[0]], member=member)
             continue
         for kind, group in groupby(enumerate(types, first), key=lambda each: each[1]):
             offsets = [offset for offset, _ in group]
-            yield Said(key, offsets[0], offsets[-1], _HOW[kind], member=member)
+            yield AcknowledgementBatch(key, offsets[0], offsets[-1], _HOW[kind], member=member)
 
 
-def _ack_errors(acks: Sequence[Acks], errors: Sequence[ErrorCode]) -> dict[SharePartitionKey, ErrorCode]:
+def _ack_errors(
+    acks: Sequence[PartitionAcknowledgements], errors: Sequence[ErrorCode]
+) -> dict[SharePartitionKey, ErrorCode]:
     """Return the result for each partition: the first error of what was said of its jobs."""
     left = iter(errors)
     found = {}
@@ -224,7 +236,7 @@ def _ack_errors(acks: Sequence[Acks], errors: Sequence[ErrorCode]) -> dict[Share
 # --- answers ---------------------------------------------------------------------------------------------------------
 
 
-def _refusal(refused: Refused) -> Fields:
+def _refusal(refused: ApiError) -> ResponseFields:
     return {
         "error_code": refused.error,
         "error_message": str(refused),
@@ -236,12 +248,12 @@ def _refusal(refused: Refused) -> Fields:
 
 def _answer(
     view: BrokerView,
-    caller: Caller,
+    caller: KafkaClient,
     group: str,
-    records: Mapping[SharePartitionKey, tuple[Sequence[Taken], bytes]],
-    refused: Mapping[SharePartitionKey, Refused],
+    records: Mapping[SharePartitionKey, tuple[Sequence[AcquiredRange], bytes]],
+    refused: Mapping[SharePartitionKey, ApiError],
     acknowledged: Mapping[SharePartitionKey, ErrorCode],
-) -> Fields:
+) -> ResponseFields:
     """Return the response with the partitions of which there is something to say."""
     image = view.image
     partitions = {}
@@ -269,7 +281,7 @@ def _answer(
     }
 
 
-def _by_topic(partitions: Mapping[SharePartitionKey, Any]) -> list[Fields]:
+def _by_topic(partitions: Mapping[SharePartitionKey, Any]) -> list[ResponseFields]:
     topics: dict[Any, list[Any]] = {}
     for key, fields in partitions.items():
         topics.setdefault(key.topic_id, []).append(fields)
@@ -285,7 +297,9 @@ def _leader(image: MetadataImage, key: SharePartitionKey) -> dict[str, int]:
     }
 
 
-def _endpoints(view: BrokerView, caller: Caller, refused: Mapping[SharePartitionKey, Refused]) -> list[Fields]:
+def _endpoints(
+    view: BrokerView, caller: KafkaClient, refused: Mapping[SharePartitionKey, ApiError]
+) -> list[ResponseFields]:
     """Return the addresses of leaders that the client should ask instead."""
     leaders: dict[BrokerId, None] = {}
     for key, error in refused.items():

@@ -2,37 +2,37 @@
 
 from collections.abc import Iterable
 
+from ottla.broker.errors import ApiError
+from ottla.protocol.committed_offsets import OffsetPartition
 from ottla.protocol.group_fields import FEW_MAX
-from ottla.protocol.groups import (
+from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,
     DeleteShareOffsetsRequest,
     DeleteShareOffsetsResponse,
+    DescribedShareGroup,
+    DescribedShareMember,
     DescribeShareOffsetsRequest,
     DescribeShareOffsetsResponse,
-    OffsetPartition,
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
-)
-from ottla.protocol.share_groups import (
-    DescribedShareGroup,
-    DescribedShareMember,
     ShareOffset,
     ShareStart,
 )
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, duration, pieces, uuid_of
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, duration, pieces, uuid_of
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView
 from .group_admin import group_operations, java_host
 
 
-async def share_group_heartbeat(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def share_group_heartbeat(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ShareGroupHeartbeat."""
     beat = ShareGroupHeartbeatRequest(
         group_id=request.group_id,
@@ -45,7 +45,7 @@ async def share_group_heartbeat(view: BrokerView, caller: Caller, header: Header
     )
     try:
         answer = await view.ask(beat, ShareGroupHeartbeatResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         answer = ShareGroupHeartbeatResponse(refused.error, message=str(refused))
     assigned = None
     if answer.assignment is not None:
@@ -64,19 +64,21 @@ async def share_group_heartbeat(view: BrokerView, caller: Caller, header: Header
 # --- ShareGroupDescribe ----------------------------------------------------------------------------------------------
 
 
-async def share_group_describe(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def share_group_describe(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ShareGroupDescribe."""
     groups: list[DescribedShareGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
             groups += (await view.ask(ShareGroupDescribeRequest(some), ShareGroupDescribeResponse, checked=True)).groups
-        except Refused as refused:
+        except ApiError as refused:
             groups += (DescribedShareGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(request.include_authorized_operations)
     return {"groups": [_group(group, operations) for group in groups]}
 
 
-def _group(group: DescribedShareGroup, operations: int) -> Fields:
+def _group(group: DescribedShareGroup, operations: int) -> ResponseFields:
     return {
         "error_code": group.error,
         "error_message": group.message or None,
@@ -90,7 +92,7 @@ def _group(group: DescribedShareGroup, operations: int) -> Fields:
     }
 
 
-def _member(member: DescribedShareMember) -> Fields:
+def _member(member: DescribedShareMember) -> ResponseFields:
     partitions = [
         {"topic_id": uuid_of(each.topic_id), "topic_name": each.topic, "partitions": each.partitions}
         for each in member.assignment
@@ -109,19 +111,21 @@ def _member(member: DescribedShareMember) -> Fields:
 # --- offsets ---------------------------------------------------------------------------------------------------------
 
 
-async def describe_share_group_offsets(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_share_group_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeShareGroupOffsets. Without topics, it is about all in which the group has progress."""
     return {"groups": [await _described(view, group) for group in request.groups]}
 
 
-async def _described(view: BrokerView, group: Entity) -> Fields:
+async def _described(view: BrokerView, group: KafkaMessage) -> ResponseFields:
     wanted = None
     if group.topics is not None:
         wanted = tuple(OffsetPartition(each.topic_name, number) for each in group.topics for number in each.partitions)
     try:
         asked = DescribeShareOffsetsRequest(group.group_id, wanted)
         answer = await view.ask(asked, DescribeShareOffsetsResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         answer = DescribeShareOffsetsResponse(refused.error, message=str(refused))
     return {
         "group_id": group.group_id,
@@ -131,7 +135,9 @@ async def _described(view: BrokerView, group: Entity) -> Fields:
     }
 
 
-async def alter_share_group_offsets(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def alter_share_group_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AlterShareGroupOffsets."""
     starts = tuple(
         ShareStart(topic.topic_name, each.partition_index, each.start_offset)
@@ -141,7 +147,7 @@ async def alter_share_group_offsets(view: BrokerView, caller: Caller, header: He
     try:
         asked = AlterShareOffsetsRequest(request.group_id, starts)
         answer = await view.ask(asked, AlterShareOffsetsResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         answer = AlterShareOffsetsResponse(refused.error, message=str(refused))
     return {
         "error_code": answer.error,
@@ -150,9 +156,9 @@ async def alter_share_group_offsets(view: BrokerView, caller: Caller, header: He
     }
 
 
-def _by_topic(view: BrokerView, offsets: Iterable[ShareOffset]) -> list[Fields]:
+def _by_topic(view: BrokerView, offsets: Iterable[ShareOffset]) -> list[ResponseFields]:
     """Return partitions by topic. Kafka's -1 stands for an unknown number."""
-    topics: dict[str, list[Fields]] = {}
+    topics: dict[str, list[ResponseFields]] = {}
     for each in offsets:
         topics.setdefault(each.topic, []).append(
             {
@@ -170,12 +176,14 @@ def _by_topic(view: BrokerView, offsets: Iterable[ShareOffset]) -> list[Fields]:
     ]
 
 
-async def delete_share_group_offsets(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def delete_share_group_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DeleteShareGroupOffsets."""
     try:
         asked = DeleteShareOffsetsRequest(request.group_id, tuple(topic.topic_name for topic in request.topics))
         answer = await view.ask(asked, DeleteShareOffsetsResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         answer = DeleteShareOffsetsResponse(refused.error, message=str(refused))
     topics = [
         {

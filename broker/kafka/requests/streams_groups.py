@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_fields import FEW_MAX
 from ottla.protocol.streams_groups import (
@@ -21,10 +22,9 @@ from ottla.protocol.streams_groups import (
     Topology,
 )
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import NOT_THROTTLED, Entity, Fields, duration, milliseconds, pieces
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import NOT_THROTTLED, KafkaMessage, ResponseFields, duration, milliseconds, pieces
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView
 from .group_admin import group_operations, java_host
@@ -32,7 +32,9 @@ from .group_admin import group_operations, java_host
 # --- StreamsGroupHeartbeat -------------------------------------------------------------------------------------------
 
 
-async def streams_group_heartbeat(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def streams_group_heartbeat(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer StreamsGroupHeartbeat. What Kafka 4.2 does not support either is refused as it does."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     endpoint, tags = request.user_endpoint, request.client_tags
@@ -58,7 +60,7 @@ async def streams_group_heartbeat(view: BrokerView, caller: Caller, header: Head
             client_host=caller.host,
         )
         answer = await view.ask(beat, StreamsGroupHeartbeatResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         answer = StreamsGroupHeartbeatResponse(refused.error, message=str(refused))
     return {
         "error_code": answer.error,
@@ -86,19 +88,19 @@ async def streams_group_heartbeat(view: BrokerView, caller: Caller, header: Head
     }
 
 
-def _refuse_unsupported(request: Entity) -> None:
+def _refuse_unsupported(request: KafkaMessage) -> None:
     topology = request.topology
     if request.task_offsets is not None or request.task_end_offsets is not None:
-        raise Refused(ErrorCode.INVALID_REQUEST, "offsets of tasks are not supported")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "offsets of tasks are not supported")
     if topology is not None and any(each.source_topic_regex for each in topology.subtopologies):
-        raise Refused(ErrorCode.INVALID_REQUEST, "patterns of source topics are not supported")
+        raise ApiError(ErrorCode.INVALID_REQUEST, "patterns of source topics are not supported")
 
 
-def _topology(topology: Entity) -> Topology:
+def _topology(topology: KafkaMessage) -> Topology:
     return Topology(topology.epoch, tuple(map(_subtopology, topology.subtopologies)))
 
 
-def _subtopology(each: Entity) -> Subtopology:
+def _subtopology(each: KafkaMessage) -> Subtopology:
     return Subtopology(
         each.subtopology_id,
         each.source_topics,
@@ -109,49 +111,51 @@ def _subtopology(each: Entity) -> Subtopology:
     )
 
 
-def _topic(topic: Entity) -> StreamsTopic:
+def _topic(topic: KafkaMessage) -> StreamsTopic:
     return StreamsTopic(topic.name, topic.partitions, topic.replication_factor, _pairs(topic.topic_configs))
 
 
-def _pairs(pairs: Iterable[Entity]) -> tuple[tuple[str, str], ...]:
+def _pairs(pairs: Iterable[KafkaMessage]) -> tuple[tuple[str, str], ...]:
     return tuple((pair.key, pair.value) for pair in pairs)
 
 
-def _task_ids(tasks: Iterable[Entity] | None) -> tuple[TaskIds, ...] | None:
+def _task_ids(tasks: Iterable[KafkaMessage] | None) -> tuple[TaskIds, ...] | None:
     return None if tasks is None else tuple(TaskIds(each.subtopology_id, each.partitions) for each in tasks)
 
 
-def _tasks(tasks: tuple[TaskIds, ...] | None) -> list[Fields] | None:
+def _tasks(tasks: tuple[TaskIds, ...] | None) -> list[ResponseFields] | None:
     if tasks is None:
         return None
     return [{"subtopology_id": each.subtopology_id, "partitions": each.partitions} for each in tasks]
 
 
-def _endpoint(endpoint: Endpoint) -> Fields:
+def _endpoint(endpoint: Endpoint) -> ResponseFields:
     return {"host": endpoint.host, "port": endpoint.port}
 
 
-def _numbers(topics: tuple[TopicNumbers, ...]) -> list[Fields]:
+def _numbers(topics: tuple[TopicNumbers, ...]) -> list[ResponseFields]:
     return [{"topic": each.topic, "partitions": each.partitions} for each in topics]
 
 
 # --- StreamsGroupDescribe --------------------------------------------------------------------------------------------
 
 
-async def streams_group_describe(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def streams_group_describe(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer StreamsGroupDescribe."""
     groups: list[DescribedStreamsGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
             described = await view.ask(StreamsGroupDescribeRequest(some), StreamsGroupDescribeResponse, checked=True)
             groups += described.groups
-        except Refused as refused:
+        except ApiError as refused:
             groups += (DescribedStreamsGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(request.include_authorized_operations)
     return {"groups": [_group(group, operations) for group in groups]}
 
 
-def _group(group: DescribedStreamsGroup, operations: int) -> Fields:
+def _group(group: DescribedStreamsGroup, operations: int) -> ResponseFields:
     return {
         "error_code": group.error,
         "error_message": group.message or None,
@@ -165,7 +169,7 @@ def _group(group: DescribedStreamsGroup, operations: int) -> Fields:
     }
 
 
-def _described_topology(topology: Topology) -> Fields:
+def _described_topology(topology: Topology) -> ResponseFields:
     return {
         "epoch": topology.epoch,
         "subtopologies": [
@@ -181,7 +185,7 @@ def _described_topology(topology: Topology) -> Fields:
     }
 
 
-def _described_topics(topics: tuple[StreamsTopic, ...]) -> list[Fields]:
+def _described_topics(topics: tuple[StreamsTopic, ...]) -> list[ResponseFields]:
     return [
         {
             "name": each.name,
@@ -193,11 +197,11 @@ def _described_topics(topics: tuple[StreamsTopic, ...]) -> list[Fields]:
     ]
 
 
-def _key_values(pairs: tuple[tuple[str, str], ...]) -> list[Fields]:
+def _key_values(pairs: tuple[tuple[str, str], ...]) -> list[ResponseFields]:
     return [{"key": key, "value": value} for key, value in pairs]
 
 
-def _member(member: DescribedStreamsMember) -> Fields:
+def _member(member: DescribedStreamsMember) -> ResponseFields:
     return {
         "member_id": member.member_id,
         "member_epoch": member.member_epoch,
@@ -217,7 +221,7 @@ def _member(member: DescribedStreamsMember) -> Fields:
     }
 
 
-def _assignment(assignment: StreamsAssignment) -> Fields:
+def _assignment(assignment: StreamsAssignment) -> ResponseFields:
     return {
         "active_tasks": _tasks(assignment.active_tasks),
         "standby_tasks": _tasks(assignment.standby_tasks),

@@ -6,11 +6,11 @@ from uuid import uuid4
 
 from ottla.protocol.error_codes import ErrorCode
 
-from ...observability.client_metrics import POINTS_MAX, ClientMetrics, Reporter
+from ...observability.client_metrics import POINTS_MAX, ClientTelemetry, Reporter
 from ..api_versions import wants_telemetry
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, duration
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, duration
+from ..codec.header import RequestHeader
 from ..codec.otlp import read_metrics
 from ..codec.wire import Malformed
 from ..versions import ApiKey
@@ -25,7 +25,9 @@ NOTHING, EVERYTHING = 0, 1
 UNCOMPRESSED = 0
 
 
-async def get_subscriptions(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def get_subscriptions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer GetTelemetrySubscriptions: all metrics without compression, or none."""
     wanted = wants_telemetry(view.image, view.local)
     return {
@@ -40,12 +42,12 @@ async def get_subscriptions(view: BrokerView, caller: Caller, header: Header, re
     }
 
 
-async def push(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def push(view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage) -> ResponseFields:
     """Answer PushTelemetry."""
     return {"error_code": await _push(view, caller, request)}
 
 
-async def _push(view: BrokerView, caller: Caller, request: Entity) -> ErrorCode:
+async def _push(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> ErrorCode:
     if not wants_telemetry(view.image, view.local) or request.subscription_id != EVERYTHING:
         return ErrorCode.UNKNOWN_SUBSCRIPTION_ID  # the client asks again
     if request.client_instance_id is None:
@@ -66,9 +68,9 @@ async def _push(view: BrokerView, caller: Caller, request: Entity) -> ErrorCode:
     return ErrorCode.NONE
 
 
-def _kept(view: BrokerView) -> ClientMetrics:
+def _kept(view: BrokerView) -> ClientTelemetry:
     if view.api.client_metrics is None:
-        view.api.client_metrics = ClientMetrics(view.api.now_s)
+        view.api.client_metrics = ClientTelemetry(view.api.now_s)
     return view.api.client_metrics
 
 

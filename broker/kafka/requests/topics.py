@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from uuid import UUID
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.admin import (
     CreatePartitionsRequest,
     CreateTopicRequest,
     DeleteTopicRequest,
@@ -13,12 +13,12 @@ from ottla.protocol.records import (
     DescribeConfigsResponse,
     TopicChanged,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.security.quotas import MUTATIONS
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field, id_of, repeated, uuid_of
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field, id_of, repeated, uuid_of
+from ..codec.header import RequestHeader
 from ..codec.sources import config_source
 from ..throttling import charge, check_mutations
 from ..versions import ApiKey
@@ -26,7 +26,9 @@ from ..view import BrokerView, failed
 from .cluster import METADATA_TOPIC
 
 
-async def create_topics(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def create_topics(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer CreateTopics."""
     twice = repeated(topic.name for topic in request.topics)
     results = []
@@ -40,7 +42,7 @@ async def create_topics(view: BrokerView, caller: Caller, header: Header, reques
             made = await view.ask(wanted, TopicChanged)
             charge(view, caller, MUTATIONS, 0 if request.validate_only else made.partitions)
             results.append(await _created(view, made, wanted))
-        except Refused as refused:
+        except ApiError as refused:
             results.append(_not_created(topic.name, refused))
     return {"topics": [result for result in results if result["name"] not in twice] + _once(results, twice)}
 
@@ -51,34 +53,34 @@ def _refuse_name(name: str, topics: Mapping[str, object]) -> None:
     Kafka's metrics have "_" for "." in names, so a cluster with both ``a.b`` and ``a_b`` cannot be copied to Kafka.
     """
     if name == METADATA_TOPIC:
-        raise Refused(ErrorCode.INVALID_REQUEST, f"{name} is the name of the metadata log")
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{name} is the name of the metadata log")
     if name in topics or ("." not in name and "_" not in name):
         return
     for other in topics:
         if other.replace(".", "_") == name.replace(".", "_"):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION, f"{name} collides with the topic {other} in Kafka's metrics"
             )
 
 
-def _named_twice() -> Refused:
-    return Refused(ErrorCode.INVALID_REQUEST, "the topic is in the request twice")
+def _named_twice() -> ApiError:
+    return ApiError(ErrorCode.INVALID_REQUEST, "the topic is in the request twice")
 
 
-def _once(results: list[Fields], twice: set[str]) -> list[Fields]:
+def _once(results: list[ResponseFields], twice: set[str]) -> list[ResponseFields]:
     """Return one result for each name that was requested more than once."""
     return list({result["name"]: result for result in results if result["name"] in twice}.values())
 
 
-def _creation(topic: Entity, *, validate_only: bool) -> CreateTopicRequest:
-    """Convert one topic of the request. Raises Refused."""
+def _creation(topic: KafkaMessage, *, validate_only: bool) -> CreateTopicRequest:
+    """Convert one topic of the request. Raises ApiError."""
     assignments = None
     if topic.assignments:
         if topic.num_partitions != -1 or topic.replication_factor != -1:
-            raise Refused(ErrorCode.INVALID_REQUEST, "use either assignments or a number of partitions, not both")
+            raise ApiError(ErrorCode.INVALID_REQUEST, "use either assignments or a number of partitions, not both")
         given = {each.partition_index: tuple(map(BrokerId, each.broker_ids)) for each in topic.assignments}
         if sorted(given) != list(range(len(topic.assignments))):
-            raise Refused(
+            raise ApiError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 "the partitions of an assignment must be numbered from 0 without gaps or repetition",
             )
@@ -93,15 +95,15 @@ def _creation(topic: Entity, *, validate_only: bool) -> CreateTopicRequest:
     )
 
 
-def _configs(configs: tuple[Entity, ...]) -> dict[str, str]:
+def _configs(configs: tuple[KafkaMessage, ...]) -> dict[str, str]:
     missing = [config.name for config in configs if config.value is None]
     if missing:
-        raise Refused(ErrorCode.INVALID_CONFIG, f"{', '.join(missing)} has no value")
+        raise ApiError(ErrorCode.INVALID_CONFIG, f"{', '.join(missing)} has no value")
     return {config.name: config.value for config in configs}
 
 
-async def _created(view: BrokerView, made: TopicChanged, wanted: CreateTopicRequest) -> Fields:
-    configs: list[Fields] = []  # never null, because some clients fail on that
+async def _created(view: BrokerView, made: TopicChanged, wanted: CreateTopicRequest) -> ResponseFields:
+    configs: list[ResponseFields] = []  # never null, because some clients fail on that
     if not wanted.validate_only:
         described = await view.ask(DescribeConfigsRequest(made.name), DescribeConfigsResponse)
         configs = [
@@ -125,7 +127,7 @@ async def _created(view: BrokerView, made: TopicChanged, wanted: CreateTopicRequ
     }
 
 
-def _not_created(name: str, refused: Refused) -> Fields:
+def _not_created(name: str, refused: ApiError) -> ResponseFields:
     error, message = failed(refused)
     return {
         "name": name,
@@ -138,7 +140,9 @@ def _not_created(name: str, refused: Refused) -> Fields:
     }
 
 
-async def delete_topics(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def delete_topics(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DeleteTopics. Topics are named or, from version 6 on, given by id."""
     asked = field(request, "topics")
     places = [(name, None) for name in request.topic_names] if asked is None else [(t.name, t.topic_id) for t in asked]
@@ -151,15 +155,15 @@ async def delete_topics(view: BrokerView, caller: Caller, header: Header, reques
             if known is not None and known in twice:
                 raise _named_twice()
             if (name is None) == (uuid is None):
-                raise Refused(ErrorCode.INVALID_REQUEST, "use either a topic's name or its id")
+                raise ApiError(ErrorCode.INVALID_REQUEST, "use either a topic's name or its id")
             if known is None:
-                raise Refused(ErrorCode.UNKNOWN_TOPIC_ID, "there is no topic with this id")
+                raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "there is no topic with this id")
             check_mutations(view, caller, header)
             before = view.image.topics.get(known)
             gone = await view.ask(DeleteTopicRequest(known), TopicChanged)
             charge(view, caller, MUTATIONS, 0 if before is None else len(before.partitions))
             results.append(_deleted(gone.name, uuid_of(gone.topic_id), ErrorCode.NONE, None))
-        except Refused as refused:
+        except ApiError as refused:
             results.append(_deleted(name, uuid, *failed(refused)))
     return {"responses": results}
 
@@ -171,14 +175,16 @@ def _topic_name(view: BrokerView, name: str | None, uuid: UUID | None) -> str | 
     return name if topic is None else topic.name
 
 
-def _deleted(name: str | None, uuid: object, error: ErrorCode, message: str | None) -> Fields:
+def _deleted(name: str | None, uuid: object, error: ErrorCode, message: str | None) -> ResponseFields:
     return {"name": name, "topic_id": uuid, "error_code": error, "error_message": message}
 
 
-async def create_partitions(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def create_partitions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer CreatePartitions."""
     twice = repeated(topic.name for topic in request.topics)
-    results: list[Fields] = []
+    results: list[ResponseFields] = []
     for topic in request.topics:
         assignments = None
         if topic.assignments is not None:
@@ -195,7 +201,7 @@ async def create_partitions(view: BrokerView, caller: Caller, header: Header, re
             await view.ask(wanted, TopicChanged)
             if before is not None and not request.validate_only:
                 charge(view, caller, MUTATIONS, topic.count - len(before.partitions))
-        except Refused as refused:
+        except ApiError as refused:
             error, message = failed(refused)
         results.append({"name": topic.name, "error_code": error, "error_message": message})
     return {"results": [result for result in results if result["name"] not in twice] + _once(results, twice)}

@@ -2,16 +2,16 @@
 
 from functools import partial
 
-from ottla.protocol.committed_offsets import TransactionOf
+from ottla.protocol.committed_offsets import OffsetCommitRequest, TransactionOf
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import FindCoordinatorRequest, FindCoordinatorResponse, OffsetCommitRequest
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.transactions import AddToTransactionRequest
 
 from ...coordinator.placement import partition_of
 from ...group.internal_topic import INTERNAL_TOPIC
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, field
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field
+from ..codec.header import RequestHeader
 from ..versions import JOINS_SINCE, ApiKey
 from ..view import BrokerView
 from .commits import commit_all
@@ -23,7 +23,9 @@ ABORTABLE_SINCE = 4
 """First version of TxnOffsetCommit whose clients know TRANSACTION_ABORTABLE."""
 
 
-async def add_offsets_to_txn(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def add_offsets_to_txn(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
     find = FindCoordinatorRequest((request.group_id,))  # creates the internal topic if needed
     [found] = (await view.ask(find, FindCoordinatorResponse, checked=True)).coordinators
@@ -39,7 +41,9 @@ async def add_offsets_to_txn(view: BrokerView, caller: Caller, header: Header, r
     return {"error_code": error}
 
 
-async def txn_offset_commit(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def txn_offset_commit(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer TxnOffsetCommit. Before version 3, producers do not name their group's member."""
     generation = field(request, "generation_id", -1)
     commit = OffsetCommitRequest(
@@ -69,4 +73,4 @@ def _known(error: ErrorCode, version: int) -> ErrorCode:
     return error
 
 
-HANDLERS = {ApiKey.ADD_OFFSETS_TO_TXN: add_offsets_to_txn, ApiKey.TXN_OFFSET_COMMIT: txn_offset_commit}
+TXN_HANDLERS = {ApiKey.ADD_OFFSETS_TO_TXN: add_offsets_to_txn, ApiKey.TXN_OFFSET_COMMIT: txn_offset_commit}

@@ -4,6 +4,7 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from ottla.broker.errors import ApiError
 from ottla.log.model import ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.topic_patterns import BadPattern, matching
@@ -17,12 +18,11 @@ from ottla.protocol.transactions import (
     TransactionResponse,
 )
 
-from ...replication.replica import Refused
 from ...txn.records import STATE_NAMES
 from ...txn.table import RAISES_EPOCH
-from ..caller import Caller, Hangup
-from ..codec.entities import Entity, Fields, field
-from ..codec.header import Header
+from ..caller import CloseConnection, KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, field
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView
 
@@ -37,18 +37,20 @@ RAISES_EPOCH_SINCE = 5
 """First version of EndTxn that raises the producer's epoch."""
 
 
-async def ask_coordinator(view: BrokerView, header: Header, request: TransactionRequest) -> TransactionResponse:
+async def ask_coordinator(view: BrokerView, header: RequestHeader, request: TransactionRequest) -> TransactionResponse:
     """Return the coordinator's response, with an error that this version's clients know."""
     try:
         response = await view.ask(request, TransactionResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         response = TransactionResponse(refused.error, message=str(refused))
     if response.error is ErrorCode.PRODUCER_FENCED and header.version < _FENCED_SINCE[header.key]:
         response.error = ErrorCode.INVALID_PRODUCER_EPOCH
     return response
 
 
-async def add_partitions_to_txn(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def add_partitions_to_txn(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AddPartitionsToTxn. If one partition does not exist, none is added."""
     topics = request.v3_and_below_topics
     image = view.image
@@ -70,7 +72,7 @@ async def add_partitions_to_txn(view: BrokerView, caller: Caller, header: Header
         if not error:
             view.late_ends.added(asked.transactional_id, caller)
 
-    def result(name: str, number: int) -> Fields:
+    def result(name: str, number: int) -> ResponseFields:
         unknown = (name, number) in missing
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if unknown else error
         return {"partition_index": number, "partition_error_code": code}
@@ -83,11 +85,15 @@ async def add_partitions_to_txn(view: BrokerView, caller: Caller, header: Header
     }
 
 
-async def end_txn(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def end_txn(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer EndTxn. Since version 5, it raises the producer's epoch, and the answer has the new one (KIP-890)."""
     raises_epoch = header.version >= RAISES_EPOCH_SINCE
     if not raises_epoch and view.late_ends.is_late(request.transactional_id, caller):
-        raise Hangup(f"an EndTxn of {request.transactional_id!r} came over an older connection than its transaction")
+        raise CloseConnection(
+            f"an EndTxn of {request.transactional_id!r} came over an older connection than its transaction"
+        )
     asked = EndTransactionRequest(
         request.transactional_id,
         request.producer_id,
@@ -101,7 +107,9 @@ async def end_txn(view: BrokerView, caller: Caller, header: Header, request: Ent
     return {"error_code": answer.error, "producer_id": answer.producer_id, "producer_epoch": answer.producer_epoch}
 
 
-async def describe_transactions(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_transactions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeTransactions for the ids that this broker coordinates (KIP-664)."""
     listed = await view.ask(ListTransactionsRequest(), ListTransactionsResponse)
     known = {each.transactional_id: each for each in listed.transactions}
@@ -137,7 +145,9 @@ def _described(found: ListedTransaction) -> dict[str, Any]:
     }
 
 
-async def list_transactions(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def list_transactions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer ListTransactions for the ids that this broker coordinates (KIP-664, KIP-994)."""
     listed = await view.ask(ListTransactionsRequest(), ListTransactionsResponse)
     states, producers = set(request.state_filters), set(request.producer_id_filters)
@@ -147,7 +157,7 @@ async def list_transactions(view: BrokerView, caller: Caller, header: Header, re
     try:
         matched = set(matching(pattern, names)) if pattern else names
     except BadPattern as bad:
-        raise Refused(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
+        raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
     now_ms = int(time.time() * 1000)
     found = [
         each

@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.scram import credential_for_salted
 from ottla.protocol.security.users import (
@@ -18,10 +19,9 @@ from ottla.protocol.security.users import (
 )
 from ottla.raft.metadata.security.state import ITERATIONS_MAX, ITERATIONS_MIN, NAME_MAX
 
-from ...replication.replica import Refused
-from ..caller import Caller
-from ..codec.entities import Entity, Fields, pieces
-from ..codec.header import Header
+from ..caller import KafkaClient
+from ..codec.entities import KafkaMessage, ResponseFields, pieces
+from ..codec.header import RequestHeader
 from ..versions import ApiKey
 from ..view import BrokerView, failed
 
@@ -29,12 +29,14 @@ _MECHANISMS: dict[int, Mechanism] = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _NUMBERS = {mechanism: number for number, mechanism in _MECHANISMS.items()}
 
 
-async def describe_credentials(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def describe_credentials(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer DescribeUserScramCredentials: mechanisms and iterations, but no keys."""
     asked = Counter(user.name for user in request.users or ())
     try:
         found = await view.ask(ListUsersRequest(tuple(asked) or None), ListUsersResponse, checked=True)
-    except Refused as refused:
+    except ApiError as refused:
         error, message = failed(refused)
         return {"error_code": error, "error_message": message, "results": []}
     known = {user.name: user.mechanisms for user in found.users}
@@ -42,7 +44,7 @@ async def describe_credentials(view: BrokerView, caller: Caller, header: Header,
     return {"error_code": ErrorCode.NONE, "error_message": None, "results": results}
 
 
-def _described(name: str, mechanisms: tuple[tuple[Mechanism, int], ...] | None, times: int) -> Fields:
+def _described(name: str, mechanisms: tuple[tuple[Mechanism, int], ...] | None, times: int) -> ResponseFields:
     result = _result(name)
     if times > 1:
         result = _result(name, ErrorCode.DUPLICATE_RESOURCE, f"{name} is in the request twice")
@@ -53,23 +55,25 @@ def _described(name: str, mechanisms: tuple[tuple[Mechanism, int], ...] | None, 
     return {**result, "credential_infos": infos}
 
 
-async def alter_credentials(view: BrokerView, caller: Caller, header: Header, request: Entity) -> Fields:
+async def alter_credentials(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
     """Answer AlterUserScramCredentials. The salted passwords end here: the quorum gets the keys made from them."""
     changes: dict[str, UserChange] = {}
-    results: dict[str, Fields] = {}
+    results: dict[str, ResponseFields] = {}
     named = Counter((each.name, each.mechanism) for each in (*request.deletions, *request.upsertions))
     for each in (*request.deletions, *request.upsertions):
         try:
             if named[each.name, each.mechanism] > 1:
-                raise Refused(ErrorCode.DUPLICATE_RESOURCE, f"a credential of {each.name} is in the request twice")
+                raise ApiError(ErrorCode.DUPLICATE_RESOURCE, f"a credential of {each.name} is in the request twice")
             changes[each.name] = _with(changes.get(each.name, UserChange(each.name)), each)
-        except Refused as refused:
+        except ApiError as refused:
             results.setdefault(each.name, _result(each.name, *failed(refused)))
     valid = [change for name, change in changes.items() if name not in results]
     for piece in pieces(valid, AT_ONCE):
         try:
             altered = await view.ask(AlterUsersRequest(piece), UsersAltered)
-        except Refused as refused:
+        except ApiError as refused:
             results |= {change.name: _result(change.name, *failed(refused)) for change in piece}
             continue
         results |= {change.name: _result(change.name) for change in piece}
@@ -78,19 +82,19 @@ async def alter_credentials(view: BrokerView, caller: Caller, header: Header, re
 
 
 def _with(change: UserChange, part: Any) -> UserChange:
-    """Add a deletion or an upsertion to a user's change. Raises Refused."""
+    """Add a deletion or an upsertion to a user's change. Raises ApiError."""
     if not 1 <= len(part.name) <= NAME_MAX:
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the name of a user has 1 to {NAME_MAX} characters")
+        raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the name of a user has 1 to {NAME_MAX} characters")
     mechanism = _MECHANISMS.get(part.mechanism)
     if mechanism is None:
-        raise Refused(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"there is no SCRAM mechanism {part.mechanism}")
+        raise ApiError(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"there is no SCRAM mechanism {part.mechanism}")
     if not hasattr(part, "salted_password"):
         return msgspec.structs.replace(change, without=(*change.without, mechanism))
     if not ITERATIONS_MIN <= part.iterations <= ITERATIONS_MAX:
         allowed = f"{ITERATIONS_MIN} to {ITERATIONS_MAX}"
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"{allowed} iterations are possible, not {part.iterations}")
+        raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"{allowed} iterations are possible, not {part.iterations}")
     if not 1 <= len(part.salt) <= 255:
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, "the salt has 1 to 255 bytes")
+        raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, "the salt has 1 to 255 bytes")
     credential = credential_for_salted(mechanism, part.salted_password, part.salt, part.iterations)
     return msgspec.structs.replace(change, credentials=(*change.credentials, credential))
 

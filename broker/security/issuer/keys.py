@@ -30,10 +30,10 @@ SKEW_S = 30
 """The clocks of issuer and node may differ so much."""
 BYTES_MAX = 1 << 20
 
-Key = Mapping[str, Any]
+JsonWebKey = Mapping[str, Any]
 """A JSON Web Key."""
-KeySet = tuple[Key, ...]
-Read = Callable[[], Awaitable[bytes]]
+KeySet = tuple[JsonWebKey, ...]
+ReadKeySet = Callable[[], Awaitable[bytes]]
 
 
 class _Document(msgspec.Struct):
@@ -48,7 +48,7 @@ class UnknownKey(LoginFailed):
     """A token is signed with a key that is not in the key set."""
 
 
-def read_from(source: str) -> Read:
+def read_from(source: str) -> ReadKeySet:
     """Return the function that reads the key set from this file or URL. It raises OSError, TimeoutError or others."""
 
     async def read_url() -> bytes:
@@ -78,10 +78,10 @@ def usable_keys(document: bytes) -> KeySet:
     return usable
 
 
-class Keys:
+class IssuerKeys:
     """The newest keys. ``now_s`` is a clock that never goes back."""
 
-    def __init__(self, read: Read, now_s: Callable[[], float]) -> None:
+    def __init__(self, read: ReadKeySet, now_s: Callable[[], float]) -> None:
         self._read = read
         self._now_s = now_s
         self._found: KeySet = ()

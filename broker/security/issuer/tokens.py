@@ -13,9 +13,9 @@ from ottla.log.environment.clock import Clock
 from ottla.protocol.errors import ConfigError
 from ottla.raft.metadata.security.state import NAME_MAX
 
-from ...config import Settings
-from ..accounts import ISSUED, NO_ROLES, Login, LoginFailed, can_be_user
-from .keys import SKEW_S, Key, Keys, KeySet, UnknownKey, read_from, usable_keys
+from ...settings import Settings
+from ..accounts import ISSUED, NO_ROLES, Authentication, LoginFailed, can_be_user
+from .keys import SKEW_S, IssuerKeys, JsonWebKey, KeySet, UnknownKey, read_from, usable_keys
 
 if TYPE_CHECKING:
     from .verification import Verified
@@ -24,11 +24,11 @@ REMEMBERED_MAX = 10_000
 FAR_S = 1 << 40
 """Limit for the end of a login. Kafka's protocol has 64 bits for its milliseconds."""
 
-Run = Callable[[Callable[[], "Verified"]], Awaitable["Verified"]]
+RunVerification = Callable[[Callable[[], "Verified"]], Awaitable["Verified"]]
 """Calls a function in a thread."""
 
 
-def issued_tokens(settings: Settings, clock: Clock, run: Run) -> "IssuedTokens | None":
+def issued_tokens(settings: Settings, clock: Clock, run: RunVerification) -> "IssuedTokens | None":
     """Return what checks the tokens of the issuer in the settings, or None without one. Blocks. Raises ConfigError."""
     source = settings.oauth_jwks
     if source is None:
@@ -42,13 +42,13 @@ def issued_tokens(settings: Settings, clock: Clock, run: Run) -> "IssuedTokens |
             raise ConfigError(f"oauth.jwks: {source} cannot be read: {error.strerror}.") from error
         except (ValueError, msgspec.MsgspecError) as error:
             raise ConfigError(f"oauth.jwks: {source} is no JSON Web Key Set: {error}.") from error
-    return IssuedTokens(settings, Keys(read_from(source), clock.monotonic), clock, run)
+    return IssuedTokens(settings, IssuerKeys(read_from(source), clock.monotonic), clock, run)
 
 
 class _Known(NamedTuple):
-    login: Login
+    login: Authentication
     ends_at_ms: int
-    key: Key
+    key: JsonWebKey
 
 
 class IssuedTokens:
@@ -57,7 +57,7 @@ class IssuedTokens:
     A good token is remembered until it expires, or until the issuer withdraws the key.
     """
 
-    def __init__(self, settings: Settings, keys: Keys, clock: Clock, run: Run) -> None:
+    def __init__(self, settings: Settings, keys: IssuerKeys, clock: Clock, run: RunVerification) -> None:
         assert settings.oauth_issuer is not None
         assert settings.oauth_audience is not None
         self._issuer, self._audience = settings.oauth_issuer, settings.oauth_audience
@@ -72,7 +72,7 @@ class IssuedTokens:
         """Stop asking for keys."""
         self._keys.close()
 
-    async def login(self, token: str) -> Login:
+    async def login(self, token: str) -> Authentication:
         """Return the login of the client that has this token. Raises LoginFailed or TooManyLogins."""
         digest = hashlib.sha256(token.encode()).digest()
         keys = await self._keys.current()
@@ -97,14 +97,14 @@ class IssuedTokens:
                 raise
         return await self._run(partial(_verify, token, newer, self._issuer, self._audience))
 
-    def _login(self, claims: Mapping[str, Any], digest: bytes) -> tuple[Login, int]:
+    def _login(self, claims: Mapping[str, Any], digest: bytes) -> tuple[Authentication, int]:
         """Return the login of the user whom the token names, and when it ends. Raises LoginFailed."""
         user = _claim(claims, self._principal_claim)
         if not isinstance(user, str) or not can_be_user(user) or len(user) > NAME_MAX:
             raise LoginFailed("", f"the token's claim {self._principal_claim} is no name of a user")
         roles = frozenset(_names(_claim(claims, self._roles_claim))) if self._roles_claim else NO_ROLES
         ends_at_ms = min(int(claims["exp"]) + SKEW_S, FAR_S) * 1000
-        return Login(user, ISSUED, digest, ends_at_ms, roles, may_be_super=self._may_be_super), ends_at_ms
+        return Authentication(user, ISSUED, digest, ends_at_ms, roles, may_be_super=self._may_be_super), ends_at_ms
 
 
 def _verify(token: str, keys: KeySet, issuer: str, audience: str) -> "Verified":

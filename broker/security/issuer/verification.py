@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import jwt
 
 from ..accounts import LoginFailed
-from .keys import SKEW_S, Key, KeySet, UnknownKey
+from .keys import SKEW_S, JsonWebKey, KeySet, UnknownKey
 
 _RSA, _P256, _P384, _P521 = ("RSA", None), ("EC", "P-256"), ("EC", "P-384"), ("EC", "P-521")
 ALGORITHMS: Mapping[str, tuple[str, str | None]] = {
@@ -30,7 +30,7 @@ class Verified(NamedTuple):
     """The issuer's claims about the client, and the key that proves them."""
 
     claims: Mapping[str, Any]
-    key: Key
+    key: JsonWebKey
 
 
 def verify(token: str, keys: KeySet, issuer: str, audience: str) -> Verified:
@@ -55,7 +55,7 @@ def verify(token: str, keys: KeySet, issuer: str, audience: str) -> Verified:
     return Verified(claims, key)
 
 
-def _key(key_id: str | None, algorithm: str, keys: KeySet) -> Key:
+def _key(key_id: str | None, algorithm: str, keys: KeySet) -> JsonWebKey:
     """Return the key that the token names. A token may name none if only one key fits. Raises UnknownKey."""
     kind, curve = ALGORITHMS[algorithm]
     fitting = [

@@ -15,14 +15,14 @@ from dlt.common.json import custom_pua_decode
 from dlt.common.schema import Schema
 from dlt.common.schema.detections import is_iso_timestamp
 
-Column = Mapping[str, Any]
+DltColumn = Mapping[str, Any]
 NUMERIC = ("bigint", "double", "decimal", "wei")
 NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,4})?")
 DATE = re.compile(r"\d{4}-\d\d-\d\d")
 FRACTION = re.compile(r"[.,](\d*[1-9])")
 
 
-class Cell(NamedTuple):
+class DltCell(NamedTuple):
     """A value that is no list or object, and where dlt puts it. It is ``parent[place]``."""
 
     table: str
@@ -35,15 +35,15 @@ class Inexact(Exception):
     """A row would not be stored as it is. The message has no value of it."""
 
 
-class Columns:
+class DltColumns:
     """The columns of a dataset. ``stored`` returns those that a table really has, since users may alter them."""
 
-    def __init__(self, schema: Schema, capabilities: Any, stored: Callable[[str], Mapping[str, Column]]) -> None:
+    def __init__(self, schema: Schema, capabilities: Any, stored: Callable[[str], Mapping[str, DltColumn]]) -> None:
         self._schema, self._capabilities, self._stored = schema, capabilities, cache(stored)
         self._name = cache(lambda field: schema.naming.normalize_path(field) if field.strip() else "_empty")
         self._nested = cache(schema.naming.normalize_tables_path)
         self._joined = cache(schema.naming.shorten_fragments)
-        self._known: dict[tuple[str, str], Column] = {
+        self._known: dict[tuple[str, str], DltColumn] = {
             (table, name): column
             for table, about in schema.tables.items()
             for name, column in about["columns"].items()
@@ -54,7 +54,7 @@ class Columns:
         """Return the name of the table of a stream."""
         return str(self._nested(stream))
 
-    def choose_types(self, stream: str, rows: Sequence[dict[str, Any]]) -> dict[str, Column]:
+    def choose_types(self, stream: str, rows: Sequence[dict[str, Any]]) -> dict[str, DltColumn]:
         """Return hints for the new columns of a table in which the type of the first value cannot hold the others."""
         table, hints = self.table(stream), {}
         values: defaultdict[str, list[Any]] = defaultdict(list)
@@ -82,7 +82,7 @@ class Columns:
             if (value := cell.parent[cell.place]) is not None:
                 self._check(cell, value, is_key=cell[:2] in key_columns)
 
-    def _check(self, cell: Cell, value: Any, *, is_key: bool) -> None:
+    def _check(self, cell: DltCell, value: Any, *, is_key: bool) -> None:
         name = cell.column
         if isinstance(value, str) and custom_pua_decode(value) is not value:
             raise Inexact(f"the text for {cell.table}.{name} begins with a character that dlt uses to mark types")
@@ -98,14 +98,14 @@ class Columns:
         if column["data_type"] == "text" and isinstance(value, bool):
             cell.parent[cell.place] = str(value).lower()
 
-    def _column(self, table: str, name: str, value: Any) -> Column:
+    def _column(self, table: str, name: str, value: Any) -> DltColumn:
         if (table, name) not in self._known:
             self._known[table, name] = {"data_type": _inferred(value)}
         return self._known[table, name]
 
     def _cells(
         self, table: tuple[str, ...], row: dict[str, Any], path: tuple[str, ...] = (), seen: set[str] | None = None
-    ) -> Iterator[Cell]:
+    ) -> Iterator[DltCell]:
         """Yield the cells of a row, and of its nested tables. With ``seen``, raises Inexact if names collide."""
         for field, value in row.items():
             inner = (*path, self._name(field))
@@ -121,17 +121,17 @@ class Columns:
                 nested = (*table, *path, self._nested(field) if field.strip() else inner[-1])
                 yield from self._elements(nested, value, is_checked=seen is not None)
             else:
-                yield Cell(self._joined(*table), name, row, field)
+                yield DltCell(self._joined(*table), name, row, field)
 
-    def _elements(self, table: tuple[str, ...], values: list[Any], *, is_checked: bool) -> Iterator[Cell]:
+    def _elements(self, table: tuple[str, ...], values: list[Any], *, is_checked: bool) -> Iterator[DltCell]:
         for index, value in enumerate(values):
             if isinstance(value, dict | list):
                 row = value if isinstance(value, dict) else {"list": value}
                 yield from self._cells(table, row, seen=set() if is_checked else None)
             else:
-                yield Cell(self._joined(*table), self._name("value"), values, index)
+                yield DltCell(self._joined(*table), self._name("value"), values, index)
 
-    def _holds(self, column: Column, value: Any) -> bool:
+    def _holds(self, column: DltColumn, value: Any) -> bool:
         """Whether a column stores a value without a change of its meaning."""
         kind = column["data_type"]
         if kind in NUMERIC:
@@ -153,7 +153,7 @@ class Columns:
                 return bool(is_iso_timestamp(str, value))
         return _converts(column, value)
 
-    def _holds_number(self, column: Column, number: Decimal) -> bool:
+    def _holds_number(self, column: DltColumn, number: Decimal) -> bool:
         kind = column["data_type"]
         if kind == "double":
             return number in (Decimal(repr(float(number))), Decimal(float(number)))
@@ -177,7 +177,7 @@ def _inferred(value: Any) -> str:
     return str(is_iso_timestamp(type(value), value) or py_type_to_sc_type(type(value)))
 
 
-def _converts(column: Column, value: Any) -> bool:
+def _converts(column: DltColumn, value: Any) -> bool:
     """Whether dlt puts a value into this column, and not into a variant."""
     try:
         coerce_value(column["data_type"], py_type_to_sc_type(type(value)), value)

@@ -15,9 +15,9 @@ os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
 import dlt
 from dlt.common.schema import Schema
 
-from .columns import Column, Columns, Inexact
+from .columns import DltColumn, DltColumns, Inexact
 
-Rows = dict[str, dict[int, dict[str, Any]]]
+RowsByTable = dict[str, dict[int, dict[str, Any]]]
 """For each stream, its rows by the number of their line."""
 
 
@@ -30,7 +30,7 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--config", type=Path, required=True)
     config = json.loads(parser.parse_args().config.read_text())
-    rows: Rows = defaultdict(dict)
+    rows: RowsByTable = defaultdict(dict)
     keys: list[str] = []
     for number, line in enumerate(sys.stdin.buffer):
         message = json.loads(line, parse_float=_fraction, parse_int=_integer)
@@ -52,13 +52,15 @@ def main() -> None:
             ).raise_on_failed_jobs()
 
 
-def _examine(pipeline: Any, rows: Rows, keys: list[str], streams: list[str]) -> tuple[dict[str, Any], dict[str, Any]]:
+def _examine(
+    pipeline: Any, rows: RowsByTable, keys: list[str], streams: list[str]
+) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the hints for the columns of each stream, and the report, which is empty if all rows can be loaded."""
     client = pipeline.destination_client()
     schema: Schema = client.schema
     with client:
 
-        def stored(table: str) -> dict[str, Column]:
+        def stored(table: str) -> dict[str, DltColumn]:
             if not hasattr(client, "get_storage_table"):  # it is no SQL database
                 return {}
             return {
@@ -66,7 +68,7 @@ def _examine(pipeline: Any, rows: Rows, keys: list[str], streams: list[str]) -> 
                 for name, it in client.get_storage_table(table)[1].items()
             }
 
-        columns = Columns(schema, client.capabilities, stored)
+        columns = DltColumns(schema, client.capabilities, stored)
         owners: dict[str, str] = {}
         for stream in streams if keys else ():
             if (owner := owners.setdefault(columns.table(stream), stream)) != stream:

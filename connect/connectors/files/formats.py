@@ -13,13 +13,13 @@ import msgspec
 
 from ...model import Bad, Headers, Record, Records
 from .found import size_of
-from .layout import Dialect, Layout, OpenQuote, csv_rows, find_layout, with_decimal_point
-from .text import LINE_BYTES_MAX, UNDECODED, Encoding, Text, Unreadable, chunks, lines
+from .layout import Dialect, OpenQuote, TableLayout, csv_rows, find_layout, with_decimal_point
+from .text import LINE_BYTES_MAX, UNDECODED, FileEncoding, TextLines, Unreadable, chunks, lines
 
 RECORDS_AT_ONCE = 500
 DOCUMENT_BYTES_MAX = 256 << 20
 
-Piece = tuple[Records | list[Record | Bad], int]
+ParsedRecords = tuple[Records | list[Record | Bad], int]
 """Records, and the byte after them."""
 
 
@@ -35,12 +35,12 @@ class Lines(Records):
 
 
 @dataclass
-class Reader:
+class FileParser:
     """Reads a file from a byte on. ``state`` is the part of the position that belongs to the format."""
 
     file: BinaryIO
     name: str
-    encoding: Encoding
+    encoding: FileEncoding
     is_complete: Callable[[], bool]
     topic: str
     key: str
@@ -54,8 +54,8 @@ class Reader:
     def _bad(self, value: Any, why: str) -> Bad:
         return Bad(self._record(value), f"{self.name}: {why}")
 
-    def _text(self, begin: int) -> Text:
-        return Text(self.file, self.encoding, begin, self.is_complete)
+    def _text(self, begin: int) -> TextLines:
+        return TextLines(self.file, self.encoding, begin, self.is_complete)
 
     def _line(self, text: str) -> Record | Bad:
         if self.encoding.name == "utf-8":
@@ -64,7 +64,7 @@ class Reader:
             return self._bad(self.encoding.encode(text), f"the line {self.encoding.refusal}")
         return self._record(text.encode())
 
-    def rest_of_line(self, begin: int) -> Piece | None:
+    def rest_of_line(self, begin: int) -> ParsedRecords | None:
         """Return what follows a line that was read without its end, or None if that is still incomplete."""
         text = self._text(begin)
         line = next(text, None)
@@ -74,7 +74,7 @@ class Reader:
         rest = line.rstrip("\r\n")
         return [self._bad(self.encoding.encode(rest), why)] if rest else [], text.end
 
-    def lines(self, begin: int, *, is_json: bool) -> Iterator[Piece]:
+    def lines(self, begin: int, *, is_json: bool) -> Iterator[ParsedRecords]:
         """Yield a record for each line."""
         for start, chunk in chunks(self.file, self.encoding, begin, self.is_complete):
             end = start + len(chunk)
@@ -101,7 +101,7 @@ class Reader:
             return self._bad(line, f"the line is not JSON: {error}")
         return self._record(line, value.get(self.key) if self.key and isinstance(value, dict) else None)
 
-    def groups(self, begin: int, start: re.Pattern[str], is_quiet: Callable[[], bool]) -> Iterator[Piece]:
+    def groups(self, begin: int, start: re.Pattern[str], is_quiet: Callable[[], bool]) -> Iterator[ParsedRecords]:
         """Yield a record for each line that matches ``start``, together with the lines up to the next one."""
         text = self._text(begin)
         records: list[Record | Bad] = []
@@ -124,7 +124,7 @@ class Reader:
 
     def is_document(self) -> bool:
         """Return whether the file is one JSON array or indented object, and not JSON lines."""
-        filled = (line.strip() for line in Text(self.file, self.encoding, 0, lambda: True) if line.strip())
+        filled = (line.strip() for line in TextLines(self.file, self.encoding, 0, lambda: True) if line.strip())
         first = next(filled, "")
         if not first.startswith(("[", "{")):
             return False
@@ -133,7 +133,7 @@ class Reader:
             return first[0] == "[" and not second
         return first in ("[", "{") or not (second.startswith(first[0]) and _is_json(second))
 
-    def document(self) -> Iterator[Piece]:
+    def document(self) -> Iterator[ParsedRecords]:
         """Yield a record for each element of an array. A position lies behind an element, so the array may grow."""
         size = size_of(self.file)
         if size > DOCUMENT_BYTES_MAX:
@@ -176,12 +176,12 @@ class Reader:
         self.guess = " and ".join(guesses)
         return text.end
 
-    def table(self, begin: int, dialect: Dialect, decimal_comma: list[str]) -> Iterator[Piece]:
+    def table(self, begin: int, dialect: Dialect, decimal_comma: list[str]) -> Iterator[ParsedRecords]:
         """Yield a record for each row."""
         end = begin if "columns" in self.state else self._layout(dialect)
         if end is None:
             return
-        layout = Layout(self.state["separator"], self.state["columns"])
+        layout = TableLayout(self.state["separator"], self.state["columns"])
         for setting, name in (("key", self.key), *(("decimal_comma", name) for name in decimal_comma)):
             if name and name not in layout.columns:
                 columns = ", ".join(layout.columns)[:500]
@@ -215,7 +215,7 @@ class Reader:
         if records or end != begin:
             yield records, end
 
-    def _row(self, layout: Layout, cells: list[str], decimal_comma: list[str]) -> Record | Bad:
+    def _row(self, layout: TableLayout, cells: list[str], decimal_comma: list[str]) -> Record | Bad:
         joined = layout.separator.join(cells)
         if not joined.isascii() and UNDECODED.search(joined):
             return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal}")

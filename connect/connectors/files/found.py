@@ -39,11 +39,11 @@ NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
 
 log = logging.getLogger("ottla.connect")
 
-Stored = dict[str, Any]
-"""A position: a Mark, the inode (``file``), the name before rotation (``path``), and the state of the format."""
+StoredPosition = dict[str, Any]
+"""A position: a FileOffset, the inode (``file``), the name before rotation (``path``), and the state of the format."""
 
 
-class Mark(NamedTuple):
+class FileOffset(NamedTuple):
     """An offset in a file, with digests of the bytes before it. Positions of version 0.1 have only ``head``."""
 
     byte: int
@@ -52,26 +52,26 @@ class Mark(NamedTuple):
     crc: int | None = None
 
     @classmethod
-    def of(cls, position: Stored) -> "Mark":
+    def of(cls, position: StoredPosition) -> "FileOffset":
         """Return the mark of a position."""
         return cls(position["byte"], position["head"], position.get("tail"), position.get("crc"))
 
     @classmethod
-    def at(cls, file: BinaryIO, byte: int) -> "Mark":
+    def at(cls, file: BinaryIO, byte: int) -> "FileOffset":
         """Return the mark of an offset, without a checksum."""
         tail = min(byte, TAIL_BYTES)
         return cls(byte, _digest(file, 0, min(byte, HEAD_BYTES)), _digest(file, byte - tail, tail))
 
-    def moved(self, file: BinaryIO, byte: int) -> "Mark":
+    def moved(self, file: BinaryIO, byte: int) -> "FileOffset":
         """Return the mark of a later offset."""
         begin, crc = (0, 0) if self.crc is None else (self.byte, self.crc)
-        return Mark.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
+        return FileOffset.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
 
     def fits(self, file: BinaryIO, verified_bytes: int = VERIFIED_BYTES) -> bool:
         """Return whether the file has the same bytes before the offset."""
         if size_of(file) < self.byte:
             return False
-        now = Mark.at(file, self.byte)
+        now = FileOffset.at(file, self.byte)
         if now.head != self.head or self.tail not in (None, now.tail):
             return False
         return self.crc is None or self.byte > verified_bytes or _checksum(file, 0, self.byte, 0) == self.crc
@@ -138,7 +138,7 @@ def _origins(path: str) -> set[str]:
     return {os.path.join(directory, each) for each in names if each} - {path}
 
 
-def _has(path: str, mark: Mark) -> bool:
+def _has(path: str, mark: FileOffset) -> bool:
     with suppress(OSError, Unreadable), open(path, "rb", buffering=0) as file, content_of(file) as content:
         return mark.fits(content)
     return False
@@ -154,23 +154,23 @@ def _listed(directory: str) -> dict[str, os.stat_result]:
     return found
 
 
-class Pending(Exception):
+class PendingFile(Exception):
     """Another unit is still reading the content of this file."""
 
 
-class Duplicate(Exception):
+class DuplicateFile(Exception):
     """The file is a copy of the beginning of another one, which is read instead."""
 
 
-class Finder:
+class FileFinder:
     """Lists the files of a source, and knows the positions of all of them. Its methods run in several threads."""
 
     def __init__(self, patterns: Iterable[str]) -> None:
         self._patterns = list(patterns)
         self._paths: dict[str, str] = {}
         self._matched: set[str] = set()
-        self._positions: dict[str, Stored] = {}
-        self._old: list[Stored] = []  # those of version 0.1, which do not name their file
+        self._positions: dict[str, StoredPosition] = {}
+        self._old: list[StoredPosition] = []  # those of version 0.1, which do not name their file
         self._reading: set[str] = set()  # the units whose last position the task may not have yet
         self._compared: dict[str, tuple[int, int]] = {}  # unrelated files, with their size and time
         self._generations: dict[str, str] = {}  # the original names of rotations such as app.1.log
@@ -185,14 +185,14 @@ class Finder:
             elif isinstance(position, dict) and "head" in position:
                 self._old.append(position)
 
-    def note(self, unit: str, position: Stored | None, *, is_reading: bool) -> None:
+    def note(self, unit: str, position: StoredPosition | None, *, is_reading: bool) -> None:
         """Record how far a unit was read."""
         with self._lock:
             if position is not None and "file" in position:
                 self._positions[unit] = position
             (self._reading.add if is_reading else self._reading.discard)(unit)
 
-    def _known(self) -> list[Stored]:
+    def _known(self) -> list[StoredPosition]:
         with self._lock:
             return [each for last in self._positions.values() for each in (last, *last.get("former", ()))]
 
@@ -209,7 +209,7 @@ class Finder:
         return list(self._paths)
 
     def _rotations(self) -> Iterator[tuple[str, str]]:
-        by_name: dict[str, list[Stored]] = {}
+        by_name: dict[str, list[StoredPosition]] = {}
         for position in self._known():
             by_name.setdefault(position["path"], []).append(position)
         series: dict[str, str] = {}  # by the form of a name such as app.1.log, the log whose content one has had
@@ -229,7 +229,7 @@ class Finder:
                     yield identity_of(stat), path
         self._generations = generations
 
-    def _is_rotation(self, path: str, stat: os.stat_result, by_name: dict[str, list[Stored]]) -> bool:
+    def _is_rotation(self, path: str, stat: os.stat_result, by_name: dict[str, list[StoredPosition]]) -> bool:
         unit, version = identity_of(stat), (stat.st_size, stat.st_mtime_ns)
         related = [each for name in _origins(path) for each in by_name.get(name, ())]
         if any(each["path"] == unrotated(path) and each["modified"] <= stat.st_mtime_ns for each in related):
@@ -240,7 +240,7 @@ class Finder:
             related.append(self._positions[unit])
         if not related or self._compared.get(path) == version:
             return False
-        if any(each["byte"] and _has(path, Mark.of(each)) for each in related):
+        if any(each["byte"] and _has(path, FileOffset.of(each)) for each in related):
             return True
         self._compared[path] = version
         return False
@@ -254,15 +254,15 @@ class Finder:
         """Return the name under which a new file was written."""
         return path if path in self._matched else self._generations.get(path) or unrotated(path)
 
-    def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> Stored | None:
-        """Return the position of the file that this one replaces or is a copy of. Raises Pending and Duplicate."""
+    def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> StoredPosition | None:
+        """Return the position of the file that this one replaces or is a copy of. Raises PendingFile and Duplicate."""
         origins, known = _origins(path), self._known()
-        whole = Mark.at(file, size_of(file))
+        whole = FileOffset.at(file, size_of(file))
         others = {self._paths.get(each["file"]) for each in known if each["path"] in origins} if origins else set()
         if origins:
             for other in sorted((origins & self._matched) | {each for each in others if each and each != path}):
                 if (other in origins or not COMPRESSED.search(other)) and _has(other, whole):
-                    raise Duplicate(other)
+                    raise DuplicateFile(other)
         known = self._known()  # the original may have been truncated meanwhile
         candidates = [each for each in known if each["path"] in origins]
         if same := [each for each in known if each["path"] == path and each["byte"]]:
@@ -270,27 +270,29 @@ class Finder:
         with self._lock:
             reading, positions = self._reading - {unit}, dict(self._positions)
         if any(self._paths.get(other) in origins and not positions.get(other, {}).get("byte") for other in reading):
-            raise Pending
+            raise PendingFile
         for each in sorted(candidates, key=lambda each: -each["byte"]):
-            mark = Mark.of(each)
+            mark = FileOffset.of(each)
             if mark.byte and mark.fits(file, mark.byte) and not self._is_elsewhere(each, path):
                 if each["file"] in reading and positions[each["file"]] is each:
-                    raise Pending
+                    raise PendingFile
                 return each
         if is_packed:  # version 0.1 has read the file before it was compressed
             old = [each for each in self._old if "columns" not in each or each["byte"] == whole.byte]
-            return max((each for each in old if Mark.of(each).fits(file)), key=lambda each: each["byte"], default=None)
+            return max(
+                (each for each in old if FileOffset.of(each).fits(file)), key=lambda each: each["byte"], default=None
+            )
         return None
 
-    def _is_elsewhere(self, position: Stored, path: str) -> bool:
+    def _is_elsewhere(self, position: StoredPosition, path: str) -> bool:
         """Return whether another file continues a position, so that this one only begins with the same bytes."""
         if position["path"] == path:
             others = [name for name in _listed(os.path.dirname(path)) if path in _origins(name)]
         else:
             others = [position["path"]] if self._paths.get(position["file"]) == position["path"] else []
-        return any(_has(other, Mark.of(position)) for other in others)
+        return any(_has(other, FileOffset.of(position)) for other in others)
 
-    def lost(self, path: str) -> Stored | None:
+    def lost(self, path: str) -> StoredPosition | None:
         """Return the last position of a log that had this name, if no file continues it. Each is checked once."""
         same = [each for each in self._known() if each["path"] == path and each["byte"]]
         last = max(same, key=lambda each: each["time"], default=None)
@@ -304,9 +306,9 @@ class Finder:
         if any(identity_of(stat) == last["file"] for name, stat in files.items() if name != path):
             return None
         copies = sorted((name for name in files if path in _origins(name)), key=lambda name: -files[name].st_mtime_ns)
-        return None if any(_has(name, Mark.of(last)) for name in copies) else last
+        return None if any(_has(name, FileOffset.of(last)) for name in copies) else last
 
     def is_rewritten(self, path: str, file: BinaryIO) -> bool:
         """Return whether a file may become a longer copy of the one that had its name."""
-        size, head = size_of(file), Mark.at(file, HEAD_BYTES).head
+        size, head = size_of(file), FileOffset.at(file, HEAD_BYTES).head
         return any(each["path"] == path and each["byte"] > size and each["head"] == head for each in self._known())

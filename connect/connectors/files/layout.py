@@ -22,7 +22,7 @@ END = "\x1e\x1e\x1e"
 csv.field_size_limit(1 << 20)
 
 
-class Layout(NamedTuple):
+class TableLayout(NamedTuple):
     """The layout of a table. A position has it, so that rows mean the same after a restart."""
 
     separator: str
@@ -55,7 +55,7 @@ class Dialect(NamedTuple):
     trim: bool
 
 
-class Row(NamedTuple):
+class SampleRow(NamedTuple):
     """A row of the sample. ``end`` is the number of lines up to its end."""
 
     end: int
@@ -67,7 +67,7 @@ class Row(NamedTuple):
         return sum(map(bool, self.cells))
 
 
-def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[Layout, int] | None:
+def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[TableLayout, int] | None:
     """Return the layout of a table from its first lines, and the number of lines before its data.
 
     Returns None if there is no data yet. Raises Unreadable if the lines allow several layouts.
@@ -80,7 +80,7 @@ def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[Layout, int] |
     tables = {each: _rows(lines, each, dialect.trim) for each in separators}
     has_header = bool(dialect.header_line) or (dialect.header_line is None and not dialect.columns)
     if not has_header:
-        tables = {each: [Row(0, dialect.columns), *rows] for each, rows in tables.items()}
+        tables = {each: [SampleRow(0, dialect.columns), *rows] for each, rows in tables.items()}
     tables = {each: rows for each, rows in tables.items() if rows}
     if all(len(rows) < 2 for rows in tables.values()):
         return None
@@ -91,10 +91,10 @@ def find_layout(sample: Iterable[str], dialect: Dialect) -> tuple[Layout, int] |
     header, *rows = tables[separator]
     if is_guess:
         _check_header(header, rows, skipped)
-    return Layout(separator, dialect.columns or _names(header.cells)), skipped + header.end
+    return TableLayout(separator, dialect.columns or _names(header.cells)), skipped + header.end
 
 
-def _title_rows(rows: list[Row]) -> int:
+def _title_rows(rows: list[SampleRow]) -> int:
     """Return the number of rows of a title: single cells, above names of which one heads a column of numbers."""
     for count, row in enumerate(rows[:TITLE_ROWS_MAX]):
         if row.filled > 1 or (row.filled and not row.cells[0]):
@@ -106,7 +106,7 @@ def _title_rows(rows: list[Row]) -> int:
     return 0
 
 
-def _separator(tables: dict[str, list[Row]]) -> str:
+def _separator(tables: dict[str, list[SampleRow]]) -> str:
     if len(tables) == 1:
         return next(iter(tables))
     in_header = [each for each, rows in tables.items() if len(rows[0].cells) > 1]
@@ -127,7 +127,7 @@ def _separator(tables: dict[str, list[Row]]) -> str:
     raise Unreadable(f"its separator may be {names}. Set separator")
 
 
-def _check_header(header: Row, rows: list[Row], skipped: int) -> None:
+def _check_header(header: SampleRow, rows: list[SampleRow], skipped: int) -> None:
     width = len(header.cells)
     if number := next(filter(NUMBER.fullmatch, header.cells), None):
         doubt = f"has the number {number[:40]}, so it may be data"
@@ -145,16 +145,16 @@ def _check_header(header: Row, rows: list[Row], skipped: int) -> None:
     )
 
 
-def _rows(lines: list[str], separator: str, trim: bool) -> list[Row]:
+def _rows(lines: list[str], separator: str, trim: bool) -> list[SampleRow]:
     """Return the complete rows of the sample, without empty lines."""
     reader = csv.reader(chain(lines, (END,)), delimiter=separator, skipinitialspace=trim)
     found = []
     try:
         for cells in reader:
             if cells and not cells[-1].endswith(END):
-                found.append(Row(reader.line_num, [cell.strip() for cell in cells]))
+                found.append(SampleRow(reader.line_num, [cell.strip() for cell in cells]))
     except csv.Error:  # the row becomes a dead letter, and shows that there is data
-        found.append(Row(reader.line_num, [""]))
+        found.append(SampleRow(reader.line_num, [""]))
     return found
 
 

@@ -14,8 +14,19 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import Position, Waiting
 from . import text
-from .formats import NoColumn, Piece, Reader
-from .found import FORMER_MAX, Duplicate, Finder, Mark, Pending, Stored, content_of, identity_of, size_of, unrotated
+from .formats import FileParser, NoColumn, ParsedRecords
+from .found import (
+    FORMER_MAX,
+    DuplicateFile,
+    FileFinder,
+    FileOffset,
+    PendingFile,
+    StoredPosition,
+    content_of,
+    identity_of,
+    size_of,
+    unrotated,
+)
 from .layout import Dialect
 from .text import Unreadable, encoding_of, has_writer
 
@@ -67,7 +78,7 @@ class FileSource(Source):
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
         self._check_settings()
-        self._finder = Finder(self.files)
+        self._finder = FileFinder(self.files)
         self._count: int | None = None  # of the units
         self._warned: dict[str, str] = {}
         self._finished: dict[str, tuple[int, ...]] = {}  # the files that have nothing more until they change
@@ -141,16 +152,16 @@ class FileSource(Source):
                             self._finder.note(unit, position, is_reading=True)
                         yield item
                     if position is None:  # an empty file may be filled and rotated before the next read
-                        position = {**self._new(unit, str(path), stat, content), **Mark.at(content, 0)._asdict()}
+                        position = {**self._new(unit, str(path), stat, content), **FileOffset.at(content, 0)._asdict()}
                         self._finder.note(unit, position, is_reading=True)
                         yield Position(position)
                     if version and position["byte"] == size_of(content):
                         self._finished[unit] = version
         except FileNotFoundError:
             pass  # it was renamed or removed since it was listed
-        except Pending:
+        except PendingFile:
             yield Waiting(f"the original of {path} to be read")
-        except Duplicate as original:
+        except DuplicateFile as original:
             self._warn(unit, f"{path} is not read while it is a copy of {original}.")
         except (Unreadable, UnicodeError, OSError) as error:
             message = f"{path} is not read: {error}."
@@ -183,15 +194,15 @@ class FileSource(Source):
         default_s = text.SETTLED_S * (text.GROWING_FACTOR if has_grown else 1)
         return default_s if self.last_line_s is None else self.last_line_s
 
-    def _new(self, unit: str, path: str, stat: os.stat_result, file: BinaryIO) -> Stored:
+    def _new(self, unit: str, path: str, stat: os.stat_result, file: BinaryIO) -> StoredPosition:
         return {"path": self._finder.origin(path), "size": size_of(file), "modified": stat.st_mtime_ns, "file": unit}
 
     def _resume(
-        self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: Stored | None, is_packed: bool
-    ) -> Stored | None:
+        self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: StoredPosition | None, is_packed: bool
+    ) -> StoredPosition | None:
         """Return the position from which a file is read, or None if that cannot be decided yet."""
         new = self._new(unit, path, stat, file)
-        if own is not None and own["byte"] and Mark.of(own).fits(file):
+        if own is not None and own["byte"] and FileOffset.of(own).fits(file):
             return {**new, **own}
         if not size_of(file):
             return None
@@ -206,19 +217,19 @@ class FileSource(Source):
                     path,
                     lost["byte"],
                 )
-            found = Mark.at(file, 0)._asdict()
+            found = FileOffset.at(file, 0)._asdict()
         former = []
         if own is not None and "file" in own:
             former = [{name: value for name, value in own.items() if name != "former"}, *own.get("former", ())]
         return {**new, **found, "file": unit, "former": former[:FORMER_MAX]}
 
     def _read(
-        self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: Stored | None, *, is_packed: bool
+        self, unit: str, path: str, stat: os.stat_result, file: BinaryIO, own: StoredPosition | None, *, is_packed: bool
     ) -> Iterator[Any]:
         position = self._resume(unit, path, stat, file, own, is_packed)
         if position is None:
             return
-        size, mark = size_of(file), Mark.of(position)
+        size, mark = size_of(file), FileOffset.of(position)
         wait_s = self._wait_s(has_grown=size != position["size"] and path == position["path"])
 
         @cache
@@ -232,7 +243,7 @@ class FileSource(Source):
         headers = ((self.name_header, os.fsencode(position["path"])),) if self.name_header else ()
         state = {name: position[name] for name in STATE if name in position}
         name, encoding = os.path.basename(path), encoding_of(file, self.encoding)
-        reader = Reader(file, name, encoding, is_complete, self.topic, self.key, headers, state)
+        reader = FileParser(file, name, encoding, is_complete, self.topic, self.key, headers, state)
         if mark.byte and position != own:  # store the position under this unit, and in today's form
             mark = mark.moved(file, mark.byte)
             yield Position({**position, **mark._asdict(), "time": time.time_ns()})
@@ -248,7 +259,7 @@ class FileSource(Source):
                 yield records
             yield Position({**position, **mark._asdict(), **reader.state, "time": time.time_ns()})
 
-    def _pieces(self, reader: Reader, position: Stored, *, is_quiet: bool) -> Iterator[Piece]:
+    def _pieces(self, reader: FileParser, position: StoredPosition, *, is_quiet: bool) -> Iterator[ParsedRecords]:
         begin, newline = position["byte"], reader.encoding.newline
         suffix = os.path.splitext(unrotated(position["path"]))[1].lower()
         kind = SUFFIXES.get(suffix, "lines") if self.format == "auto" else self.format

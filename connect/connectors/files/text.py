@@ -20,7 +20,7 @@ UNDECODED = re.compile("[\ud800-\udfff]")
 CARRIAGE_RETURN = re.compile(r"(?<=\r)(?!\n)")
 
 
-class Encoding(NamedTuple):
+class FileEncoding(NamedTuple):
     """The encoding of a file. ``start`` is the byte after its byte-order mark."""
 
     name: str
@@ -58,18 +58,18 @@ class TooLong(Unreadable):
     """A line is longer than a record can be."""
 
 
-def encoding_of(file: BinaryIO, setting: str = "") -> Encoding:
+def encoding_of(file: BinaryIO, setting: str = "") -> FileEncoding:
     """Return the encoding of a file: that of its byte-order mark, else the setting, else UTF-8. Raises Unreadable."""
     head = os.pread(file.fileno(), 4, 0)
     for mark, name in MARKS:
         if head.startswith(mark):
-            return Encoding(name, len(mark))
+            return FileEncoding(name, len(mark))
     name = codecs.lookup(setting or "utf-8").name.removesuffix("-sig")
     if name in ("utf-16", "utf-32"):
         if len(head) < 4 or (head[0] == 0) == (head[1 if name == "utf-16" else 3] == 0):
             raise Unreadable(f'it has no byte-order mark. Set encoding = "{name}-le" or "{name}-be"')
         name += "-le" if head[0] else "-be"
-    return Encoding(name, 0)
+    return FileEncoding(name, 0)
 
 
 def has_writer(file: BinaryIO) -> bool:
@@ -85,7 +85,7 @@ def has_writer(file: BinaryIO) -> bool:
 
 
 def chunks(
-    file: BinaryIO, encoding: Encoding, begin: int, is_complete: Callable[[], bool]
+    file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]
 ) -> Iterator[tuple[int, bytes]]:
     """Yield pieces of whole lines, each with the byte at which it begins. Raises TooLong.
 
@@ -148,20 +148,20 @@ def text_lines(text: str) -> list[str]:
     return [piece for line in found for piece in CARRIAGE_RETURN.split(line) if piece]
 
 
-class Text:
+class TextLines:
     """The lines of a file as text. ``end`` is the byte after the last one that was asked for."""
 
-    def __init__(self, file: BinaryIO, encoding: Encoding, begin: int, is_complete: Callable[[], bool]) -> None:
+    def __init__(self, file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]) -> None:
         self._lines = self._read(chunks(file, encoding, begin, is_complete), encoding)
         self.end = max(begin, encoding.start)
 
-    def __iter__(self) -> "Text":
+    def __iter__(self) -> "TextLines":
         return self
 
     def __next__(self) -> str:
         return next(self._lines)
 
-    def _read(self, pieces: Iterator[tuple[int, bytes]], encoding: Encoding) -> Iterator[str]:
+    def _read(self, pieces: Iterator[tuple[int, bytes]], encoding: FileEncoding) -> Iterator[str]:
         for start, chunk in pieces:
             self.end = start
             for line in text_lines(encoding.decode(chunk)):

@@ -20,12 +20,12 @@ from confluent_kafka.admin import AdminClient
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
 
 from ...tasks.ledger import OFFSETS, read_positions
-from .source import COPY_ID, KafkaSource, Positions, is_recreated
-from .topics import ANSWER_S, Partition, assignments, config_of, copy_id, deferred, described, offsets_of
+from .source import COPY_ID, KafkaSource, PartitionPositions, is_recreated
+from .topics import ANSWER_S, KafkaPartition, assignments, config_of, copy_id, deferred, described, offsets_of
 
 TRIES = 5
 WAIT = "Stop all producers there, and wait until the copy has everything."
-Offsets = dict[tuple[str, int], int]
+CommittedOffsets = dict[tuple[str, int], int]
 
 
 class _Log(NamedTuple):
@@ -55,7 +55,7 @@ async def translated(
     notes: list[str] | None = None,
     compares: bool = False,
     offsets_topic: str = OFFSETS,
-) -> Offsets:
+) -> CommittedOffsets:
     """Return where a group of the Kafka cluster goes on here. ``name`` is that of the source's connector.
 
     ``notes`` gets warnings for the user. With ``compares``, the records must be equal in both clusters.
@@ -83,7 +83,7 @@ async def translated(
     raise ConfigError(f"{name} copies new records all the time.", hint=WAIT)
 
 
-async def _places(client: Client, name: str, offsets_topic: str) -> Positions:
+async def _places(client: Client, name: str, offsets_topic: str) -> PartitionPositions:
     try:
         positions = await read_positions(client, name, offsets_topic)
     except TopicNotFound:
@@ -96,7 +96,9 @@ async def _places(client: Client, name: str, offsets_topic: str) -> Positions:
     return dict(positions[0][1])
 
 
-async def _is_still_at(client: Client, name: str, offsets_topic: str, places: Positions, committed: Offsets) -> bool:
+async def _is_still_at(
+    client: Client, name: str, offsets_topic: str, places: PartitionPositions, committed: CommittedOffsets
+) -> bool:
     now = await _places(client, name, offsets_topic)
     return all(now.get(topic) == places.get(topic) for topic, _ in committed)
 
@@ -104,12 +106,14 @@ async def _is_still_at(client: Client, name: str, offsets_topic: str, places: Po
 class _Translation:
     """Translates the offsets of one group, while the copy is at ``places``."""
 
-    def __init__(self, source: KafkaSource, client: Client, group: str, places: Positions, compares: bool) -> None:
+    def __init__(
+        self, source: KafkaSource, client: Client, group: str, places: PartitionPositions, compares: bool
+    ) -> None:
         self._source, self._client, self._group, self._compares = source, client, group, compares
         self.places = places
         self.notes: list[str] = []
 
-    async def offsets(self, admin: AdminClient, committed: Offsets) -> Offsets:
+    async def offsets(self, admin: AdminClient, committed: CommittedOffsets) -> CommittedOffsets:
         """Return the offsets here for those that the group has committed there."""
         names = {topic for topic, _ in committed if topic in self.places or self._source.matches(topic)}
         topics, compacted = await described(admin, names), set()
@@ -137,7 +141,7 @@ class _Translation:
             found[self._source.name_here(name), number] = await self._offset(partition, committed[partition], log)
         return found
 
-    async def _offset(self, partition: Partition, committed: int, log: _Log) -> int:
+    async def _offset(self, partition: KafkaPartition, committed: int, log: _Log) -> int:
         (topic, number), group = partition, self._group
         at, place = f"{topic}-{number}", self.places.get(topic, {}).get(str(number))
         reached, offset = max(place or 0, log.start), min(max(committed, log.start), log.end)
@@ -173,7 +177,7 @@ class _Translation:
             )
         return found
 
-    async def _ends_alike(self, partition: Partition, start: int, reached: int) -> bool:
+    async def _ends_alike(self, partition: KafkaPartition, start: int, reached: int) -> bool:
         """Return whether the last record here is the last one that was copied, as far as both still have one."""
         here = self._source.name_here(partition[0])
         _, record = await _before_end(self._client, here, partition[1], 1)
@@ -190,7 +194,7 @@ class _Translation:
             return True
         return (record.key, record.value) == (last[0].key(), last[0].value())
 
-    async def _has_all(self, partition: Partition, offset: int, reached: int, found: int) -> bool:
+    async def _has_all(self, partition: KafkaPartition, offset: int, reached: int, found: int) -> bool:
         """Return whether a group at ``found`` gets the last record of each key that it has not read in Kafka."""
         unread: dict[int, int] = {}  # hashes, since a partition may be larger than the memory
 
@@ -208,7 +212,7 @@ class _Translation:
 
 def _records_between(
     source: KafkaSource,
-    partition: Partition,
+    partition: KafkaPartition,
     begin: int,
     end: int,
     limit: int | None,

@@ -15,7 +15,7 @@ from ottla.client import Client, ConfigError, OttlaError
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
-from .topics import ANSWER_S, NO_ID, Partition, Topic, copy_id, create_topic, described, offsets_of
+from .topics import ANSWER_S, NO_ID, KafkaPartition, KafkaTopic, copy_id, create_topic, described, offsets_of
 
 log = logging.getLogger("ottla.connect")
 
@@ -27,7 +27,7 @@ PING_S, RESPONSE_S = 2.0, 5.0
 """An idle source asks the cluster so often, which counts as silent if it does not respond in time."""
 LOOK_S = 30.0
 """New topics and partitions, and leaders that do not respond, are found after this time."""
-Positions = dict[str, dict[str, Any]]
+PartitionPositions = dict[str, dict[str, Any]]
 """By topic, the offset of the next record of each partition, and the topic's id under ``ID``.
 
 A topic with an id lacks only partitions that were added later. Positions of earlier releases have no id, and lack the
@@ -155,7 +155,7 @@ class KafkaSource(Source):
         return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
 
 
-def is_recreated(position: Mapping[str, Any], topic: Topic) -> bool:
+def is_recreated(position: Mapping[str, Any], topic: KafkaTopic) -> bool:
     """Return whether the offsets in a topic's position are those of an earlier topic with its name."""
     return topic.id != NO_ID and position.get(ID, NO_ID) not in (NO_ID, topic.id)
 
@@ -164,12 +164,17 @@ class _Reading:
     """One consumer's reading of all topics, from a position on."""
 
     def __init__(
-        self, source: KafkaSource, admin: AdminClient, client: Client | None, consumer: Consumer, positions: Positions
+        self,
+        source: KafkaSource,
+        admin: AdminClient,
+        client: Client | None,
+        consumer: Consumer,
+        positions: PartitionPositions,
     ) -> None:
         self._source, self._admin, self._client, self._consumer = source, admin, client, consumer
         self._positions = positions  # is replaced and never changed, because positions refer to it
         self._assigned: dict[str, int] = {}  # the number of partitions of each topic
-        self._behind: set[Partition] = set()
+        self._behind: set[KafkaPartition] = set()
         self._waits_for = ""
 
     async def items(self) -> AsyncGenerator[Items, None]:
@@ -229,7 +234,7 @@ class _Reading:
         self._behind = {each for each in self._behind | at_end.keys() if not at_end.get(each)}
         return records
 
-    def _are_unchanged(self, names: set[str], topics: dict[str, Topic]) -> bool:
+    def _are_unchanged(self, names: set[str], topics: dict[str, KafkaTopic]) -> bool:
         for name in names - topics.keys():
             log.warning("%s was deleted in Kafka; records after %s are not copied", name, self._positions[name])
         return all(name in topics and not is_recreated(self._positions[name], topics[name]) for name in names)
@@ -259,7 +264,7 @@ class _Reading:
             self._waits_for = "a topic that matches the patterns"
         return True
 
-    async def _assign(self, name: str, topic: Topic, logs: dict[int, range]) -> None:
+    async def _assign(self, name: str, topic: KafkaTopic, logs: dict[int, range]) -> None:
         """Read further partitions of a topic, whose logs have these offsets, and create them here."""
         position = self._positions.get(name, {})
         if is_recreated(position, topic):

@@ -32,10 +32,10 @@ INHERITED = (
 TIMESTAMP_TYPE = "message.timestamp.type"
 AGE_LIMITS = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")
 NO_LIMIT = str(2**63 - 1)
-Partition = tuple[str, int]
+KafkaPartition = tuple[str, int]
 
 
-class Topic(NamedTuple):
+class KafkaTopic(NamedTuple):
     """A topic of the Kafka cluster."""
 
     id: str
@@ -43,7 +43,7 @@ class Topic(NamedTuple):
     offline: frozenset[int]  # the partitions without a leader
 
 
-async def described(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str, Topic]:
+async def described(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str, KafkaTopic]:
     """Return those of the topics that exist. Raises KafkaException."""
     if not (wanted := list(names)):
         return {}
@@ -51,15 +51,15 @@ async def described(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str,
     for name, answer in (await _all(kafka.describe_topics(TopicCollection(wanted), request_timeout=ANSWER_S))).items():
         if not isinstance(answer, KafkaException):
             offline = frozenset(each.id for each in answer.partitions if each.leader is None or each.leader.id < 0)
-            found[name] = Topic(str(answer.topic_id), len(answer.partitions), offline)
+            found[name] = KafkaTopic(str(answer.topic_id), len(answer.partitions), offline)
         elif answer.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
             raise answer
     return found
 
 
 async def offsets_of(
-    kafka: admin.AdminClient, partitions: Iterable[Partition], which: str, timeout_s: float
-) -> dict[Partition, int]:
+    kafka: admin.AdminClient, partitions: Iterable[KafkaPartition], which: str, timeout_s: float
+) -> dict[KafkaPartition, int]:
     """Return the ``start``, ``stable`` or ``end`` offset of the partitions whose leaders respond."""
     spec = exports.OffsetSpec.earliest() if which == "start" else exports.OffsetSpec.latest()
     if not (asked := {TopicPartition(*each): spec for each in partitions}):

@@ -21,7 +21,7 @@ from ...secrets import Secret
 
 log = logging.getLogger("ottla.connect")
 
-News = MQTTMessage | Exception | None
+MqttEvent = MQTTMessage | Exception | None
 """What the client's thread passes to the source. None says that the subscriptions are in place."""
 RETAINED = (("mqtt.retained", b"true"),)
 CLIENT_MAX = 23
@@ -60,7 +60,7 @@ class MqttSource(Source):
             if not name or "#" in levels[:-1] or any(len(each) > 1 and {"#", "+"} & set(each) for each in levels):
                 raise ConfigError(f"{name!r:.100} is no filter.", hint="+ is a whole level, and # the whole last one.")
         self._loop = asyncio.get_running_loop()
-        self._waiting: asyncio.Queue[News] = asyncio.Queue()
+        self._waiting: asyncio.Queue[MqttEvent] = asyncio.Queue()
         self._is_connected = self._is_closed = False
         self._room = threading.Condition()
         self._waiting_bytes = 0
@@ -99,7 +99,7 @@ class MqttSource(Source):
             self._mqtt.on_disconnect = None
             self._mqtt.disconnect()
             await asyncio.to_thread(self._mqtt.loop_stop)
-            left: list[News] = [message for _, message in self._unconfirmed]
+            left: list[MqttEvent] = [message for _, message in self._unconfirmed]
             left += [self._waiting.get_nowait() for _ in range(self._waiting.qsize())]
             lost = sum(isinstance(each, MQTTMessage) and each.qos == 0 for each in left)
             self._unconfirmed.clear()
@@ -161,7 +161,7 @@ class MqttSource(Source):
             self._waiting_bytes += len(message.payload) + MESSAGE_BYTES
         self._came(message)
 
-    def _came(self, news: "News") -> None:
+    def _came(self, news: "MqttEvent") -> None:
         """Pass something from the client's thread to the source."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, news)

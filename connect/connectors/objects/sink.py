@@ -16,9 +16,10 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
 
 from ottla.client import ConfigError
+from ottla.client.records import TopicPartitionKey
 
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, DestinationError, Record, TopicPartition
+from ...model import Bad, Batch, Columns, DestinationError, Record
 from ...secrets import Secret
 from ..rows import line_of
 from .store import connected
@@ -83,11 +84,11 @@ class ObjectSink(Sink):
             raise ConfigError(f"name and the folder in url make names of more than {NAME_BYTES_MAX} bytes.")
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000
         self._end_name = AZURE_END if self.url.lower().startswith("az:") else END
-        self._ends: dict[TopicPartition, int] = {}
+        self._ends: dict[TopicPartitionKey, int] = {}
 
-    async def write(self, batch: Batch) -> Mapping[TopicPartition, int]:
+    async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
         """See Sink.write."""
-        written: dict[TopicPartition, int] = {}
+        written: dict[TopicPartitionKey, int] = {}
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
             place, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"
@@ -102,7 +103,7 @@ class ObjectSink(Sink):
         # Transforms may spread a partition over several names, and the end of one says nothing about the others.
         return written if batch.read is None else batch.ends
 
-    async def _end_before(self, place: TopicPartition, origin: str, offset: int, time_ms: int) -> int:
+    async def _end_before(self, place: TopicPartitionKey, origin: str, offset: int, time_ms: int) -> int:
         """Return the end of the last object that begins before ``offset``, or 0.
 
         Behind transforms, the committed offset can be within an object that was written before a crash.

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 from psycopg import sql
 
-from .connection import Session
+from .connection import SourceConnection
 from .row_changes import ColumnType
 from .values import TEXT
 
@@ -40,7 +40,7 @@ class PrimaryKey(msgspec.Struct, frozen=True, array_like=True):
     operator_schemas: tuple[str, ...]
 
 
-class Member(msgspec.Struct, frozen=True, array_like=True):
+class PublicationMember(msgspec.Struct, frozen=True, array_like=True):
     """The entry by which a publication has a table. Another ``oid`` means that the table was left out for a time."""
 
     oid: int
@@ -71,7 +71,7 @@ class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
     key: PrimaryKey | None
     filled: tuple[str, ...]  # the columns that were added with a default for the rows that were there
     columns: tuple[Attribute, ...]  # empty for partitions that were not asked for by name
-    member: Member | None
+    member: PublicationMember | None
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -177,7 +177,9 @@ FROM pg_type WHERE oid = %s::int8::oid
 """
 
 
-async def read_tables(session: Session, condition: sql.Composable, publication: str) -> dict[int, CatalogTable]:
+async def read_tables(
+    session: SourceConnection, condition: sql.Composable, publication: str
+) -> dict[int, CatalogTable]:
     """Return the tables that meet a condition, with their partitions and children, by object id."""
     is_15 = session.version >= 150_000
     statement = sql.SQL(_TABLES).format(
@@ -207,7 +209,7 @@ def with_oid(oid: int) -> sql.Composable:
     return sql.SQL("c.oid = {}::int8::oid").format(oid)
 
 
-async def ancestors_of(session: Session, oid: int) -> list[int]:
+async def ancestors_of(session: SourceConnection, oid: int) -> list[int]:
     """Return the tables of which a table is a partition now."""
     statement = (
         "WITH RECURSIVE up AS (SELECT oid FROM pg_class WHERE oid = %s::int8::oid AND relispartition UNION "
@@ -224,14 +226,14 @@ class TypeInfo(NamedTuple):
     cast: str  # its name in this database, without a length
 
 
-Types = Mapping[tuple[int, int], TypeInfo]
+TypesByOid = Mapping[tuple[int, int], TypeInfo]
 """Types by object id and modifier."""
 
 
 class TypeCache:
     """The types that were looked up so far."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SourceConnection) -> None:
         self._session = session
         self.known: dict[tuple[int, int], TypeInfo] = {}
 

@@ -1,7 +1,7 @@
 """Turns the messages of PostgreSQL's logical replication into records. It does no I/O.
 
 The server describes a relation before its first change. A *binding* says which of the source's tables that relation
-belongs to (a partition belongs to its root), and how its rows become records. ``Changes`` holds the states of all
+belongs to (a partition belongs to its root), and how its rows become records. ``ChangeDecoder`` holds the states of all
 tables at the current place in the log, since TRUNCATE and a new primary key change them between two records.
 
 A position inside a transaction counts its stored changes. After a restart the server sends the transaction again, and
@@ -20,13 +20,23 @@ from msgspec.structs import replace
 
 from ...model import Item, Record, Records
 from ...table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
-from .catalog import TypeInfo, Types
-from .messages import Begun, Change, Committed, PlainRow, Relation, Row, Truncated, decode, plain_row
-from .pieces import Piece
-from .position import Checkpoint, Storage, TableState
+from .catalog import TypeInfo, TypesByOid
+from .messages import (
+    BeginMessage,
+    CommitMessage,
+    PlainRow,
+    Relation,
+    RowMessage,
+    TruncateMessage,
+    TupleData,
+    decode,
+    plain_row,
+)
+from .pieces import SnapshotChunk
+from .position import Checkpoint, RelationStorage, TableState
 from .row_changes import RecordFormat, RowChange, TableSchema, TextRow
-from .row_format import RowFormat, Rows, nulls_header
-from .selection import Selection, Table
+from .row_format import EncodedRows, RowFormat, nulls_header
+from .selection import SourceTable, TableSelection
 from .values import UNCHANGED
 
 log = logging.getLogger("ottla.connect")
@@ -38,7 +48,7 @@ OBSOLETE_MAX, ANY_ROW = 100_000, ("", "")
 INSERT, UPDATE = b"IU"
 
 
-class Output(NamedTuple):
+class OutputSettings(NamedTuple):
     """The settings that decide what records look like."""
 
     source: str
@@ -60,7 +70,12 @@ class TableWriter:
     """Makes the records of one table with one set of columns, in one generation."""
 
     def __init__(
-        self, output: Output, name: str, state: TableState, columns: Mapping[str, TypeInfo], key: tuple[str, ...]
+        self,
+        output: OutputSettings,
+        name: str,
+        state: TableState,
+        columns: Mapping[str, TypeInfo],
+        key: tuple[str, ...],
     ) -> None:
         """``key`` has the columns of ``state.key`` in the order of the primary key."""
         self.name, self.state = name, state
@@ -74,7 +89,7 @@ class TableWriter:
         self._headers = (KEY, msgspec.json.encode(self._format.key_names)), (TABLE, msgspec.json.encode(about))
 
     @classmethod
-    def of(cls, output: Output, table: Table, state: TableState, types: Types) -> "TableWriter":
+    def of(cls, output: OutputSettings, table: SourceTable, state: TableState, types: TypesByOid) -> "TableWriter":
         """Return the writer for a table as the catalog has it."""
         columns = {column.name: types[column.type, column.modifier] for column in table.columns}
         return cls(output, str(table), state, columns, tuple(column.name for column in table.key))
@@ -88,7 +103,7 @@ class TableWriter:
             records[-1].headers += ((OBSOLETE if is_obsolete else TRUNCATE, b""),)
         return records
 
-    def many(self, rows: Rows) -> list[Item]:
+    def many(self, rows: EncodedRows) -> list[Item]:
         """Return rows that are written in the row format already."""
         made: list[Item] = []
         begin, topic = 0, self.schema.topic
@@ -101,7 +116,7 @@ class TableWriter:
             begin = end + 1
         return made
 
-    def copied(self, piece: Piece, lsn: int) -> list[Item]:
+    def copied(self, piece: SnapshotChunk, lsn: int) -> list[Item]:
         """Return the rows of a piece that no change has replaced."""
         rows = piece.rows
         if self._format is self.rows:
@@ -129,7 +144,7 @@ class Binding(NamedTuple):
     key_places: tuple[int, ...]
 
 
-class Changes:
+class ChangeDecoder:
     """The changes from a checkpoint on.
 
     ``tables`` has the newest known definitions, which may be newer than the log. ``records_done`` is the count of a
@@ -137,19 +152,24 @@ class Changes:
     """
 
     def __init__(
-        self, start: Checkpoint, output: Output, selection: Selection, types: Types, records_done: int = 0
+        self,
+        start: Checkpoint,
+        output: OutputSettings,
+        selection: TableSelection,
+        types: TypesByOid,
+        records_done: int = 0,
     ) -> None:
         self.committed = start.lsn  # the position after the last transaction
         self.states = start.tables
-        self.tables: Mapping[str, Table] = {}
-        self.piece: Piece | None = None  # learns which of its rows are changed
+        self.tables: Mapping[str, SourceTable] = {}
+        self.piece: SnapshotChunk | None = None  # learns which of its rows are changed
         self.made: list[Item | Incomplete] = []
         self.transactions: list[int] = []  # that were received, and that queries may not see yet
         self.has_diverged = False  # whether the log has shown something that ``tables`` may lack
         self._output, self._selection, self._types = output, selection, types
         self._changes_done, self._records_done = start.changes, records_done
         self._count = 0  # of the changes of this transaction so far
-        self._begun: Begun | None = None
+        self._begun: BeginMessage | None = None
         self._lsn = 0  # of the present change
         self._relations: dict[int, Relation] = {}
         self._bindings: dict[int, list[Binding]] = {}
@@ -194,10 +214,10 @@ class Changes:
                 self._run.append(row)
                 continue
             message = decode(data)
-            if isinstance(message, Begun):
+            if isinstance(message, BeginMessage):
                 self._begun = message
                 self.transactions.append(message.transaction)
-            elif isinstance(message, Committed):
+            elif isinstance(message, CommitMessage):
                 if self.piece is not None:
                     self._end_run()
                 self.committed, self._begun = message.end, None
@@ -228,7 +248,9 @@ class Changes:
         for name in [name for name, state in self.states.items() if state.oid in ancestors]:
             state = self.states[name]
             if relation.number not in state.partitions:
-                self.set_state(name, replace(state, partitions={**state.partitions, relation.number: Storage()}))
+                self.set_state(
+                    name, replace(state, partitions={**state.partitions, relation.number: RelationStorage()})
+                )
                 self.has_diverged = True
 
     def set_state(self, name: str, state: TableState) -> None:
@@ -293,7 +315,7 @@ class Changes:
         return Binding(writer, places, tuple(places[column] for column in key))
 
     def _columns(
-        self, name: str, relation: Relation, table: Table | None
+        self, name: str, relation: Relation, table: SourceTable | None
     ) -> tuple[dict[str, TypeInfo], dict[str, int]]:
         """Return the columns of a table's records, and where those are that the relation has."""
         state = self.states[name]
@@ -320,11 +342,11 @@ class Changes:
 
     # --- rows --------------------------------------------------------------------------------------------------------
 
-    def _change(self, message: Change | Truncated) -> None:
+    def _change(self, message: RowMessage | TruncateMessage) -> None:
         if self._records_done > 0:
             self._records_done -= self._released_count(message)
         elif self._count >= self._changes_done:
-            if isinstance(message, Truncated):
+            if isinstance(message, TruncateMessage):
                 self._truncate(message.relations)
             else:
                 before: Checkpoint | None
@@ -334,9 +356,9 @@ class Changes:
                     before = None
         self._count += 1
 
-    def _released_count(self, message: Change | Truncated) -> int:
+    def _released_count(self, message: RowMessage | TruncateMessage) -> int:
         """Return how many records a message was when positions counted records."""
-        if isinstance(message, Truncated):
+        if isinstance(message, TruncateMessage):
             return len(message.relations)
         old, new, relation = message.old, message.new, self._relations[message.relation]
         keys = {column for name in self.names_of(relation.number) for column in self.states[name].key}
@@ -356,7 +378,7 @@ class Changes:
             if binding is not None and self.states[name].generation == generation:
                 self.announce(binding.writer, self._lsn, begun.transaction, begun.time_us)
 
-    def _row(self, binding: Binding, message: Change, before: Checkpoint | None) -> None:
+    def _row(self, binding: Binding, message: RowMessage, before: Checkpoint | None) -> None:
         assert self._begun is not None
         writer, begun = binding.writer, self._begun
         old, new = _named(message.old, binding.places), _named(message.new, binding.places)
@@ -370,7 +392,8 @@ class Changes:
         # A sink can keep a column only if it has the row: not under a new key, and not before the copy has brought it.
         state, row = self.states[writer.name], (writer.name, keys[-1])
         is_copied = (
-            not (state.copies or writer.name in self.migrating) and state.partitions.get(message.relation) != Storage()
+            not (state.copies or writer.name in self.migrating)
+            and state.partitions.get(message.relation) != RelationStorage()
         )
         has_row = is_copied and keys[0] == keys[-1] and row not in self._obsolete and ANY_ROW not in self._obsolete
         if missing and has_row and not self._output.reads_unchanged:
@@ -410,7 +433,7 @@ class Changes:
             self.piece.changed(keys, self._begun.transaction)
 
 
-def _key_of(relation: Relation, state: TableState, table: Table | None) -> tuple[str, ...]:
+def _key_of(relation: Relation, state: TableState, table: SourceTable | None) -> tuple[str, ...]:
     """Return the primary key of a relation at this place in the log, or nothing if its changes do not have it."""
     marked = tuple(column.name for column in relation.columns if column.is_key)
     known = (state.key, () if table is None else table.key_names)
@@ -420,5 +443,5 @@ def _key_of(relation: Relation, state: TableState, table: Table | None) -> tuple
     return next((key for key in known if key and set(key) <= names), ())
 
 
-def _named(row: Row | None, places: Mapping[str, int]) -> TextRow | None:
+def _named(row: TupleData | None, places: Mapping[str, int]) -> TextRow | None:
     return None if row is None else {name: row[place] for name, place in places.items() if row[place] is not UNCHANGED}

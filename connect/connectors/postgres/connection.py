@@ -60,7 +60,7 @@ async def connected(url: Secret, options: str | None = None, **parameters: str) 
         ) from None
 
 
-class Session:
+class SourceConnection:
     """A connection of the source. A statement without a response within ``timeout_s`` ends it."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], timeout_s: float) -> None:

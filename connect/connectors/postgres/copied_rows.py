@@ -15,8 +15,8 @@ import msgspec
 import psycopg
 
 from ..tables.column_types import JSONS, TIMES, WITHOUT_ZONE, can_round, holds, is_rounded, parse_type
-from ..tables.destination import Column, Name, Table, quoted
-from ..tables.records import Run, Shape, decode_row, spelling, text_of
+from ..tables.destination import Column, DestinationTable, TableName, quoted
+from ..tables.records import RecordRun, RecordShape, decode_row, spelling, text_of
 
 AT_ONCE = 1_000
 """The server inserts so many rows while the next ones are prepared."""
@@ -27,11 +27,11 @@ END = b"\n\\."
 """Some servers take a line of this kind for the end of the data, even within quotes."""
 
 
-class Unusual(Exception):
+class NotCopyable(Exception):
     """These records cannot be written with COPY."""
 
 
-class Rows(NamedTuple):
+class CopyBatch(NamedTuple):
     """The work of a batch: it deletes rows with the keys ``gone``, and then writes JSON objects with these fields."""
 
     gone: list[bytes]
@@ -40,7 +40,7 @@ class Rows(NamedTuple):
     is_typed: bool = False
 
 
-class CopiedRows:
+class BulkCopy:
     """Copies rows to the server.
 
     ``are_new`` is set unless a row has existed already. Then the next ones may, too.
@@ -63,7 +63,7 @@ class CopiedRows:
         """Learn that the server does not take the rows in this way."""
         self._pause = PAUSE
 
-    def rows_of(self, table: Table, runs: Sequence[Run]) -> Rows | None:
+    def rows_of(self, table: DestinationTable, runs: Sequence[RecordRun]) -> CopyBatch | None:
         """Return what records of one topic and shape do, or None if they must be written in another way."""
         if self._pause:
             self._pause -= 1
@@ -82,7 +82,7 @@ class CopiedRows:
         if gone and shape.table is None and len(set(map(spelling, keys))) < len(set(keys)):
             return None
         if not values:
-            return Rows(gone, [], ())
+            return CopyBatch(gone, [], ())
         try:
             fields = tuple(decode_row(values[0]))
             if not _can_copy(table, shape, fields):
@@ -96,10 +96,10 @@ class CopiedRows:
                 values = _present(list(dict(zip(keys, given, strict=True)).values()))
         except (msgspec.MsgspecError, ValueError):
             return None
-        return Rows(gone, values, fields, shape.types.keys() >= set(fields))
+        return CopyBatch(gone, values, fields, shape.types.keys() >= set(fields))
 
-    async def insert(self, table: Table, rows: Rows, into: str = "") -> None:
-        """Insert rows. Raises Unusual, and UniqueViolation if one exists already."""
+    async def insert(self, table: DestinationTable, rows: CopyBatch, into: str = "") -> None:
+        """Insert rows. Raises NotCopyable, and UniqueViolation if one exists already."""
         names = ", ".join(map(quoted, rows.fields))
         command = (
             f"COPY {into or qualified(table.name)} ({names}) FROM STDIN (FORMAT csv, NULL 'null', ENCODING 'UTF8')"
@@ -109,8 +109,8 @@ class CopiedRows:
             for begin in range(0, len(rows.values), AT_ONCE):
                 await data.write(_lines(rows.values[begin : begin + AT_ONCE], columns, rows.is_typed))
 
-    async def upsert(self, table: Table, rows: Rows) -> None:
-        """Insert or update rows through a temporary table. Raises Unusual."""
+    async def upsert(self, table: DestinationTable, rows: CopyBatch) -> None:
+        """Insert or update rows through a temporary table. Raises NotCopyable."""
         columns = ", ".join(f"{quoted(field)} {table.columns[field].type}" for field in rows.fields)
         staged = f"pg_temp.ottla_{hashlib.blake2b(columns.encode(), digest_size=12).hexdigest()}"
         await self._database.execute(f"CREATE TABLE IF NOT EXISTS {staged} ({columns})".encode(), prepare=False)
@@ -119,12 +119,12 @@ class CopiedRows:
         await self._database.execute(f"{statement}; TRUNCATE {staged}".encode(), prepare=False)
 
 
-def qualified(name: Name) -> str:
+def qualified(name: TableName) -> str:
     """Return the name of a table for SQL."""
     return f"{quoted(name.schema)}.{quoted(name.table)}"
 
 
-def upsert(table: Table, names: Sequence[str], select: str, key: Sequence[str]) -> str:
+def upsert(table: DestinationTable, names: Sequence[str], select: str, key: Sequence[str]) -> str:
     """Return a statement that inserts the rows of a query, or with a key updates them. Other columns stay."""
     insert = f"INSERT INTO {qualified(table.name)} AS t ({', '.join(map(quoted, names))}) OVERRIDING SYSTEM VALUE"
     updated = [quoted(name) for name in names if name not in key and not table.columns[name].is_identity]
@@ -132,14 +132,14 @@ def upsert(table: Table, names: Sequence[str], select: str, key: Sequence[str]) 
     return f"{insert} {select}" + (f" ON CONFLICT ({', '.join(map(quoted, key))}) DO {action}" if key else "")
 
 
-def _is_plain(table: Table, shape: Shape) -> bool:
+def _is_plain(table: DestinationTable, shape: RecordShape) -> bool:
     """Whether records of this shape mean no more than their JSON, and the primary key alone finds their rows."""
     is_exact = shape.table is not None and any(table.columns[name].is_ambiguous for name in table.primary_key)
     has_more = shape.nulls or shape.blobs or shape.is_obsolete or shape.unavailable or shape.unset or is_exact
     return not has_more and frozenset(table.primary_key) in table.arbiters
 
 
-def _can_copy(table: Table, shape: Shape, fields: tuple[str, ...]) -> bool:
+def _can_copy(table: DestinationTable, shape: RecordShape, fields: tuple[str, ...]) -> bool:
     if not {*table.primary_key, *(table.columns.keys() & shape.types)} <= set(fields) <= table.columns.keys():
         return False
     for column in map(table.columns.__getitem__, fields):
@@ -190,14 +190,14 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
             if (pattern := _rounded(column.type)) and pattern.search(b",".join([row[place] for row in rows])):
                 kind = parse_type(column.type)
                 if kind is None or any(is_rounded(text_of(row[place]), kind) for row in rows):
-                    raise Unusual
+                    raise NotCopyable
         lines = _joined(rows)
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):
             lines = _joined(map(_cell, row, are_jsonb) for row in rows)
             if END in lines:
-                raise Unusual
+                raise NotCopyable
     except (msgspec.MsgspecError, ValueError) as error:  # no JSON, or other fields
-        raise Unusual from error
+        raise NotCopyable from error
     return lines
 
 

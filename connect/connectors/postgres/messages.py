@@ -11,7 +11,7 @@ EPOCH_US = 946_684_800_000_000
 """PostgreSQL's clock begins in 2000."""
 
 
-class Column(NamedTuple):
+class RelationColumn(NamedTuple):
     """A column. ``kind`` is the object id of its type. ``is_key`` is set if it is in the replica identity."""
 
     name: str
@@ -26,11 +26,11 @@ class Relation(NamedTuple):
     number: int
     schema: str
     table: str
-    columns: tuple[Column, ...]
+    columns: tuple[RelationColumn, ...]
     identity: str = "d"
 
 
-Row = list[str | None]
+TupleData = list[str | None]
 """Values as text, in the order of the columns. UNCHANGED stands for values that were not sent."""
 
 
@@ -38,26 +38,26 @@ PlainRow = list[bytes | None]
 """Values as the server sends them."""
 
 
-class Change(NamedTuple):
+class RowMessage(NamedTuple):
     """A change of a row. An insert has no old row, a delete no new one, and an update an old one if its key changed.
 
     ``is_whole`` says whether the old row has all columns, as with REPLICA IDENTITY FULL.
     """
 
     relation: int
-    old: Row | None
-    new: Row | None
+    old: TupleData | None
+    new: TupleData | None
     is_update: bool
     is_whole: bool
 
 
-class Truncated(NamedTuple):
+class TruncateMessage(NamedTuple):
     """Tables that were emptied."""
 
     relations: tuple[int, ...]
 
 
-class Begun(NamedTuple):
+class BeginMessage(NamedTuple):
     """The begin of a transaction, with the position and the time of its commit."""
 
     transaction: int
@@ -65,28 +65,28 @@ class Begun(NamedTuple):
     time_us: int
 
 
-class Committed(NamedTuple):
+class CommitMessage(NamedTuple):
     """The end of a transaction, and the position after it."""
 
     end: int
 
 
-Message = Relation | Change | Truncated | Begun | Committed
+PgoutputMessage = Relation | RowMessage | TruncateMessage | BeginMessage | CommitMessage
 
 
-def decode(data: bytes) -> Message | None:
+def decode(data: bytes) -> PgoutputMessage | None:
     """Return a message, or None for one that says nothing about rows."""
     kind = data[:1]
     if kind == b"B":
         lsn, time_us, transaction = _BEGIN.unpack_from(data, 1)
-        return Begun(transaction, lsn, time_us + EPOCH_US)
+        return BeginMessage(transaction, lsn, time_us + EPOCH_US)
     if kind == b"C":
-        return Committed(_COMMIT.unpack_from(data, 1)[2])
+        return CommitMessage(_COMMIT.unpack_from(data, 1)[2])
     if kind == b"R":
         return _relation(data)
     if kind == b"T":
         count = int.from_bytes(data[1:5], "big")
-        return Truncated(struct.unpack_from(f">{count}I", data, 6))
+        return TruncateMessage(struct.unpack_from(f">{count}I", data, 6))
     if kind not in (b"I", b"U", b"D"):
         return None
     relation, position = int.from_bytes(data[1:5], "big"), 5
@@ -100,7 +100,7 @@ def decode(data: bytes) -> Message | None:
             new = [was if text is UNCHANGED and was is not None else text for was, text in zip(old, row, strict=True)]
         else:
             new = row
-    return Change(relation, old, new, kind == b"U", data[5:6] == b"O")
+    return RowMessage(relation, old, new, kind == b"U", data[5:6] == b"O")
 
 
 def plain_row(data: bytes, key: Sequence[int]) -> PlainRow | None:
@@ -152,7 +152,7 @@ def _relation(data: bytes) -> Relation:
         is_key = data[position] == 1
         name, position = _text(data, position + 1)
         kind, modifier = _TYPE.unpack_from(data, position)
-        columns.append(Column(name, kind, is_key, modifier))
+        columns.append(RelationColumn(name, kind, is_key, modifier))
         position += _TYPE.size
     return Relation(number, schema or "pg_catalog", table, tuple(columns), identity)
 
@@ -162,10 +162,10 @@ def _text(data: bytes, position: int) -> tuple[str, int]:
     return data[position:end].decode(), end + 1
 
 
-def _row(data: bytes, position: int) -> tuple[Row, int]:
+def _row(data: bytes, position: int) -> tuple[TupleData, int]:
     count = int.from_bytes(data[position : position + 2], "big")
     position += 2
-    row: Row = []
+    row: TupleData = []
     for _ in range(count):
         kind = data[position]
         position += 1

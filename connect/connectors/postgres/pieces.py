@@ -16,12 +16,12 @@ import psycopg
 from psycopg import sql
 
 from .catalog import Attribute, TypeCache, read_tables, with_oid
-from .connection import Blocked, Session
+from .connection import Blocked, SourceConnection
 from .messages import position_of
 from .position import WHOLE, TableState
 from .row_changes import TextRow
-from .row_format import Rows, keys_of
-from .selection import Selection, Table
+from .row_format import EncodedRows, keys_of
+from .selection import SourceTable, TableSelection
 from .values import BOOL, JSON, NUMBERS, TEXT, TIMES, json_kind
 
 ROWS, FIRST_ROWS, BYTES = 20_000, 200, 8 << 20
@@ -46,7 +46,7 @@ WHERE coalesce(total, 0) - coalesce(octet_length(doc), 0) < {limit}
 """
 
 
-class Snapshot(NamedTuple):
+class TransactionSnapshot(NamedTuple):
     """The transactions that a query sees: all below ``end`` except ``open``."""
 
     oldest: int
@@ -54,7 +54,7 @@ class Snapshot(NamedTuple):
     open: frozenset[int]
 
     @classmethod
-    def parse(cls, text: str) -> "Snapshot":
+    def parse(cls, text: str) -> "TransactionSnapshot":
         """Read what PostgreSQL writes, such as ``100:104:100,102``."""
         oldest, end, rest = text.split(":")
         return cls(int(oldest), int(end), frozenset(map(int, filter(None, rest.split(",")))))
@@ -65,22 +65,22 @@ class Snapshot(NamedTuple):
         return number < self.end and number not in self.open
 
 
-class Status(NamedTuple):
+class ServerStatus(NamedTuple):
     """The server at one moment. ``lsn`` is the end of the log that it can send."""
 
-    snapshot: Snapshot
+    snapshot: TransactionSnapshot
     is_standby: bool
     time_us: int
     lsn: int
 
 
-async def read_status(session: Session) -> Status:
+async def read_status(session: SourceConnection) -> ServerStatus:
     """Return the server's status."""
     snapshot, is_standby, time_us, lsn = await session.row(_STATUS)
-    return Status(Snapshot.parse(snapshot), is_standby, time_us, position_of(lsn))
+    return ServerStatus(TransactionSnapshot.parse(snapshot), is_standby, time_us, position_of(lsn))
 
 
-async def watermark(session: Session) -> int:
+async def watermark(session: SourceConnection) -> int:
     """Return a position behind all that earlier queries have seen, which the server will send without delay."""
     statement = """
         SELECT pg_is_in_recovery() OR NOT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc
@@ -92,13 +92,15 @@ async def watermark(session: Session) -> int:
     return position_of(await session.value("SELECT pg_logical_emit_message(true, 'ottla', '')::text"))
 
 
-class Piece:
+class SnapshotChunk:
     """Rows of a table by key, which wait until the changes have reached ``until``.
 
     ``last`` is the primary key of the last row, or None if there are no more.
     """
 
-    def __init__(self, table: Table, status: Status, until: int, rows: Rows, last: tuple[str, ...] | None) -> None:
+    def __init__(
+        self, table: SourceTable, status: ServerStatus, until: int, rows: EncodedRows, last: tuple[str, ...] | None
+    ) -> None:
         self.table = table
         self.until = until
         self.last = last
@@ -116,32 +118,38 @@ class Piece:
             self._changed |= self._keys.intersection(keys)
 
     @property
-    def rows(self) -> Rows:
+    def rows(self) -> EncodedRows:
         """The rows that no change has replaced."""
         if not self._changed:
             return self._rows
         keys, values, nulls = self._rows
         kept = [index for index, key in enumerate(keys) if key not in self._changed]
         left = {place: nulls[index] for place, index in enumerate(kept) if index in nulls}
-        return Rows([keys[index] for index in kept], [values[index] for index in kept], left)
+        return EncodedRows([keys[index] for index in kept], [values[index] for index in kept], left)
 
 
 class TableChanged(Blocked):
     """A table is no longer as the source knows it."""
 
 
-class Reader:
+class SnapshotReader:
     """Reads tables. With ``as_texts``, the value of a row is a JSON list of texts instead of the row format."""
 
     def __init__(
-        self, session: Session, selection: Selection, types: TypeCache, publication: str, *, as_texts: bool
+        self,
+        session: SourceConnection,
+        selection: TableSelection,
+        types: TypeCache,
+        publication: str,
+        *,
+        as_texts: bool,
     ) -> None:
         self._session, self._selection, self._types, self._publication = session, selection, types, publication
         self._as_texts = as_texts
         self._counts: dict[tuple[str, bool], int] = {}  # rows for the next query, by table and whether it is a piece
         self._writers: dict[tuple[int, int], tuple[set[str], int]] = {}  # open when the copy of a table began
 
-    async def piece(self, table: Table, state: TableState, on_asked: Callable[[], object]) -> Piece:
+    async def piece(self, table: SourceTable, state: TableState, on_asked: Callable[[], object]) -> SnapshotChunk:
         """Read the next piece. ``on_asked`` is called when the server is asked for its rows. Raises Blocked."""
         await self._check_writers(table, state)
         async with self._locked(table, is_unchanged=True):
@@ -152,16 +160,16 @@ class Reader:
             rows, last = await self._rows(table, conditions, state.after, count)
         size = self._adapt(table, rows.values, is_piece=True)
         has_more = len(rows.keys) == count or size >= BYTES
-        return Piece(table, status, await watermark(self._session), rows, last if has_more else None)
+        return SnapshotChunk(table, status, await watermark(self._session), rows, last if has_more else None)
 
-    async def sample(self, table: Table, count: int) -> Piece:
+    async def sample(self, table: SourceTable, count: int) -> SnapshotChunk:
         """Read the first rows of a table, and change nothing. Raises Blocked."""
         async with self._locked(table, is_unchanged=True):
             rows, _ = await self._rows(table, await self._conditions(table, WHOLE), None, count)
-            return Piece(table, await read_status(self._session), 0, rows, None)
+            return SnapshotChunk(table, await read_status(self._session), 0, rows, None)
 
     async def columns(
-        self, table: Table, key: Sequence[str], rows: Sequence[TextRow], names: Sequence[str]
+        self, table: SourceTable, key: Sequence[str], rows: Sequence[TextRow], names: Sequence[str]
     ) -> list[TextRow | None]:
         """Return the present values of some columns for the first of these rows, or None for a row that is gone.
 
@@ -199,7 +207,7 @@ class Reader:
         return [doc and dict(zip(names, msgspec.json.decode(doc), strict=True)) for (doc,) in found]
 
     @asynccontextmanager
-    async def _locked(self, table: Table, *, is_unchanged: bool = False) -> AsyncIterator[Table]:
+    async def _locked(self, table: SourceTable, *, is_unchanged: bool = False) -> AsyncIterator[SourceTable]:
         """Begin a transaction in which no migration can change a table, and yield its definition.
 
         Raises Blocked, with ``is_unchanged`` also if that is not the definition of ``table``.
@@ -224,7 +232,7 @@ class Reader:
         except psycopg.errors.InsufficientPrivilege as error:
             raise Blocked(f"the right to read {table}: {error.diag.message_primary}") from error
 
-    async def _check_writers(self, table: Table, state: TableState) -> None:
+    async def _check_writers(self, table: SourceTable, state: TableState) -> None:
         """Raise Blocked while a transaction is open that has written to the table before its copy began.
 
         The server does not send what such a transaction did before the table was published.
@@ -247,7 +255,7 @@ class Reader:
         if end:
             raise Blocked(f"the end of the transaction {status.snapshot.oldest} on the primary")
 
-    async def _conditions(self, table: Table, partition: int) -> list[sql.Composable]:
+    async def _conditions(self, table: SourceTable, partition: int) -> list[sql.Composable]:
         """Return the conditions for the rows of one partition, or of all, that the publication has."""
         found, member = [], table.entry.member
         if partition != WHOLE:
@@ -260,8 +268,8 @@ class Reader:
         return [sql.SQL("({})").format(sql.SQL(each)) for each in found if each]
 
     async def _rows(
-        self, table: Table, conditions: list[sql.Composable], after: Sequence[str] | None, count: int
-    ) -> tuple[Rows, tuple[str, ...] | None]:
+        self, table: SourceTable, conditions: list[sql.Composable], after: Sequence[str] | None, count: int
+    ) -> tuple[EncodedRows, tuple[str, ...] | None]:
         """Return the next rows of a table in the order of its primary key, and the key of the last one."""
         comma, key = sql.SQL(", "), table.key
         compared = comma.join(map(self._compared, key))
@@ -289,7 +297,7 @@ class Reader:
         result = (await self._session.execute(query)).pgresult
         assert result is not None
         if not result.ntuples:
-            return Rows([], [], {}), None
+            return EncodedRows([], [], {}), None
         # Columns of bytes take less than half of the time of ``fetchall``.
         get, numbers = result.get_value, range(result.ntuples)
         found = [[get(row, column) or b"" for row in numbers] for column in range(result.nfields)]
@@ -299,16 +307,16 @@ class Reader:
             if b"1" in flags
         }
         ranks = sorted(range(len(key)), key=lambda rank: key[rank].number)
-        rows = Rows(keys_of([found[rank] for rank in ranks]), found[len(key)], nulls)
+        rows = EncodedRows(keys_of([found[rank] for rank in ranks]), found[len(key)], nulls)
         return rows, tuple(column[-1].decode() for column in found[: len(key)])
 
-    def _adapt(self, table: Table, values: Sequence[bytes | str], *, is_piece: bool) -> int:
+    def _adapt(self, table: SourceTable, values: Sequence[bytes | str], *, is_piece: bool) -> int:
         """Choose how many rows the next query asks for, so that the server reads few in vain. Return their bytes."""
         size = sum(map(len, values))
         self._counts[str(table), is_piece] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
         return size
 
-    def _document(self, table: Table) -> tuple[sql.Composable, sql.Composable]:
+    def _document(self, table: SourceTable) -> tuple[sql.Composable, sql.Composable]:
         """Return the expression of a row, and what FROM needs for it.
 
         The server writes JSON faster, with the values of ``json_value``.
@@ -347,10 +355,10 @@ def _name(column: Attribute) -> sql.Composable:
     return sql.Identifier("t", column.name)
 
 
-def _relation(table: Table) -> sql.Composable:
+def _relation(table: SourceTable) -> sql.Composable:
     """Return a table for FROM. Its children by inheritance are tables of their own."""
     return sql.SQL(table.entry.quoted if table.entry.kind == "p" else f"ONLY {table.entry.quoted}")
 
 
-def _shape(table: Table) -> object:
+def _shape(table: SourceTable) -> object:
     return table.entry, {(each.table.oid, each.table.file, each.attachment) for each in table.partitions}

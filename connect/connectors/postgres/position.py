@@ -19,7 +19,7 @@ from ottla.client import ConfigError
 
 from ...model import SplitPosition
 from .messages import as_lsn, position_of
-from .selection import Publication, Table
+from .selection import Publication, SourceTable
 
 WHOLE = 0
 """In ``TableState.copies``: all rows, as opposed to those of one partition."""
@@ -30,7 +30,7 @@ UNSENT, EXCLUDED = "....", "----"
 """In ``TableState.columns``, in place of the digest of a type: the column is in no record."""
 
 
-class Storage(NamedTuple):
+class RelationStorage(NamedTuple):
     """Where a table, or one of its partitions, has its rows. All is 0 if only the log has shown the partition."""
 
     attachment: int = 0
@@ -52,7 +52,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     former: tuple[str, ...] = ()  # digests of the names of columns that are gone; a copy may still have their values
     versions: tuple[int, int] = (0, 0)  # change with each ALTER of a column of the key, and of any column
     labels: tuple[int, int] = (0, 0)  # the highest object id in ``Attribute.labels``, and their digest
-    partitions: dict[int, Storage] = {}
+    partitions: dict[int, RelationStorage] = {}
     output: int = 0  # the digest of its topic's name and of the format, or 0 if it is unknown
     topic_id: str = ""  # empty until the topic is known to exist
     options: int = 0  # the version of the publication, or 0 if it is unknown
@@ -86,7 +86,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
         return replace(self, former=tuple(sorted({*self.former, *map(_digest, columns)})))
 
 
-class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+class SlotIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a position belongs to."""
 
     slot: str
@@ -108,7 +108,7 @@ class Checkpoint(NamedTuple):
 class PositionCodec:
     """Writes checkpoints as JSON. Tables change seldom, so their text is reused, and parts are not stored again."""
 
-    def __init__(self, origin: Origin) -> None:
+    def __init__(self, origin: SlotIdentity) -> None:
         self._origin = msgspec.to_builtins(origin)
         self._tables: Mapping[str, TableState] | None = None
         self._groups: list[dict[str, TableState]] = []
@@ -155,14 +155,14 @@ def joined(position: Mapping[str, Any], stored: Iterable[Mapping[str, Any]]) -> 
     return {**position, **{key: dict(ChainMap(*(part[key] for part in parts))) for key in ("copied", "tables")}}
 
 
-def origin_of(position: Mapping[str, Any], slot: str) -> Origin:
+def origin_of(position: Mapping[str, Any], slot: str) -> SlotIdentity:
     """Return what a stored position belongs to. ``slot`` is the setting."""
     if "slot" in position:
-        return msgspec.convert(position, Origin)
-    return Origin(slot, slot, upgraded=True)
+        return msgspec.convert(position, SlotIdentity)
+    return SlotIdentity(slot, slot, upgraded=True)
 
 
-def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, Table]) -> Checkpoint:
+def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, SourceTable]) -> Checkpoint:
     """Read a stored position. If it has no definitions, those of the published ``tables`` stand in."""
     if "tables" in position:
         states = msgspec.convert(position["tables"], dict[str, TableState], str_keys=True)
@@ -178,7 +178,7 @@ def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, Table]) -> C
     return Checkpoint(position_of(position["lsn"]), position.get("changes", 0), states, "obsolete" in position)
 
 
-def state_of(table: Table, old: TableState | None = None) -> TableState:
+def state_of(table: SourceTable, old: TableState | None = None) -> TableState:
     """Return the definition of a table. The rest is that of ``old``."""
     old, entry = old or TableState(), table.entry
     before = _pairs(old.columns if old.oid == entry.oid else "")
@@ -200,27 +200,28 @@ def state_of(table: Table, old: TableState | None = None) -> TableState:
         versions=(_crc([each.version for each in table.key]), _crc([each.version for each in table.columns])),
         labels=(highest, _labels(table, highest)) if highest else (0, 0),
         partitions={
-            each.table.oid: Storage(each.attachment, each.table.file, each.table.toast) for each in table.partitions
+            each.table.oid: RelationStorage(each.attachment, each.table.file, each.table.toast)
+            for each in table.partitions
         },
     )
 
 
-class Verdict(NamedTuple):
+class TableDecision(NamedTuple):
     """The next state of a table. ``reason`` is set if rows have changed without a record in the log."""
 
     state: TableState
     reason: str = ""
 
 
-class Policy(NamedTuple):
+class SnapshotPolicy(NamedTuple):
     """The settings that decide when a table is copied again."""
 
-    label_of: Callable[[Table], str]  # its item of ``snapshots``
+    label_of: Callable[[SourceTable], str]  # its item of ``snapshots``
     snapshots_replace: bool
     follows_migrations: bool
 
 
-class Topic(NamedTuple):
+class TableTopic(NamedTuple):
     """Where the records of a table go. ``id`` is empty if there is no such topic, and None if that is unknown."""
 
     name: str
@@ -229,36 +230,41 @@ class Topic(NamedTuple):
 
 
 def reconcile(
-    old: TableState | None, table: Table, topic: Topic, publication: Publication, policy: Policy, now_us: int
-) -> Verdict:
+    old: TableState | None,
+    table: SourceTable,
+    topic: TableTopic,
+    publication: Publication,
+    policy: SnapshotPolicy,
+    now_us: int,
+) -> TableDecision:
     """Compare a table with its state. A higher generation in the result must be announced, unless ``old`` is None."""
     snapshot, follows_migrations = policy.label_of(table), policy.follows_migrations
     new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
     if topic.id is not None or (old is not None and old.output != new.output):
         new = replace(new, topic_id=topic.id or "")
     if old is None:
-        return Verdict(replace(new, generation=now_us).copied_again())
+        return TableDecision(replace(new, generation=now_us).copied_again())
     if old.oid != new.oid:
         reason = "another table has taken its name" if old.oid else "it was not read for a time"
-        return Verdict(new.next_generation(now_us).copied_again(), reason)
+        return TableDecision(new.next_generation(now_us).copied_again(), reason)
     if old.member != new.member:
-        return Verdict(new.next_generation(now_us).copied_again(), "the publication has lacked it for a time")
+        return TableDecision(new.next_generation(now_us).copied_again(), "the publication has lacked it for a time")
     if old.output not in (0, new.output):
-        return Verdict(new.next_generation(now_us).copied_again(), "it has another topic or format")
+        return TableDecision(new.next_generation(now_us).copied_again(), "it has another topic or format")
     if old.topic_id not in ("", new.topic_id):
-        return Verdict(new.next_generation(now_us).copied_again(), f"its topic {topic.name} was deleted")
+        return TableDecision(new.next_generation(now_us).copied_again(), f"its topic {topic.name} was deleted")
     if old.key != new.key:
-        return Verdict(new.next_generation(now_us).copied_again(), "it has another primary key")
+        return TableDecision(new.next_generation(now_us).copied_again(), "it has another primary key")
     if snapshot and snapshot != old.snapshot:
         if policy.snapshots_replace:
-            return Verdict(new.next_generation(now_us).copied_again(), "it has a new label in snapshots")
+            return TableDecision(new.next_generation(now_us).copied_again(), "it has a new label in snapshots")
         new = new.copied_again()
     rewritten = [(was, new.partitions[oid]) for oid, was in old.partitions.items() if oid in new.partitions]
     rewritten = [(was, now) for was, now in rewritten if was.file not in (0, now.file)]
     if reason := _why_rows_are_gone(old, new, table, rewritten, publication):
-        return Verdict(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
+        return TableDecision(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
     if reason := _why_values_differ(old, new, table, bool(rewritten)):
-        return Verdict(new.copied_again() if follows_migrations else new, reason)
+        return TableDecision(new.copied_again() if follows_migrations else new, reason)
     attached = [
         each.table
         for each in table.partitions
@@ -266,11 +272,11 @@ def reconcile(
     ]
     if attached:
         more = tuple(each.oid for each in attached) if follows_migrations else ()
-        return Verdict(replace(new, copies=new.copies + more), f"{', '.join(map(str, attached))} was attached")
-    return Verdict(new)
+        return TableDecision(replace(new, copies=new.copies + more), f"{', '.join(map(str, attached))} was attached")
+    return TableDecision(new)
 
 
-def renamed_exclusion(old: TableState, table: Table, *, is_renamed: bool) -> str | None:
+def renamed_exclusion(old: TableState, table: SourceTable, *, is_renamed: bool) -> str | None:
     """Return a column that ``exclude_columns`` has named until it, or its table, was renamed. It must not be sent."""
     pairs = _pairs(old.columns)
     for column in table.columns:
@@ -281,7 +287,11 @@ def renamed_exclusion(old: TableState, table: Table, *, is_renamed: bool) -> str
 
 
 def _why_rows_are_gone(
-    old: TableState, new: TableState, table: Table, rewritten: list[tuple[Storage, Storage]], publication: Publication
+    old: TableState,
+    new: TableState,
+    table: SourceTable,
+    rewritten: list[tuple[RelationStorage, RelationStorage]],
+    publication: Publication,
 ) -> str:
     for oid, was in old.partitions.items():
         if oid not in new.partitions or was.attachment not in (0, new.partitions[oid].attachment):
@@ -304,7 +314,7 @@ def _why_rows_are_gone(
     return ""
 
 
-def _why_values_differ(old: TableState, new: TableState, table: Table, is_rewritten: bool) -> str:
+def _why_values_differ(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
     before, after = _pairs(old.columns), _pairs(new.columns)
     filled = {name for each in table.partitions for name in each.table.filled}
     has_lost_one = (UNSENT, UNSENT) in after[len(before) :]  # it was added and dropped, and its name is unknown
@@ -321,11 +331,11 @@ def _why_values_differ(old: TableState, new: TableState, table: Table, is_rewrit
     return "an enum or a composite type was altered" if _has_new_labels(old, table) else ""
 
 
-def _has_new_labels(old: TableState, table: Table) -> bool:
+def _has_new_labels(old: TableState, table: SourceTable) -> bool:
     return bool(old.labels[0]) and _labels(table, old.labels[0]) not in (old.labels[1], _crc([]))
 
 
-def _labels(table: Table, highest: int) -> int:
+def _labels(table: SourceTable, highest: int) -> int:
     return _crc(sorted({label for column in table.columns for label in column.labels if label[0] <= highest}))
 
 

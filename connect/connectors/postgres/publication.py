@@ -15,11 +15,11 @@ from psycopg import sql
 
 from ottla.client import ConfigError, OttlaError
 
-from .connection import Session
+from .connection import SourceConnection
 from .messages import as_lsn, position_of
-from .position import Origin
+from .position import SlotIdentity
 from .replication import Replication, Server
-from .selection import Publication, Table
+from .selection import Publication, SourceTable
 
 log = logging.getLogger("ottla.connect")
 
@@ -41,7 +41,7 @@ def named_slot(connector: str) -> str:
 # --- the publication -------------------------------------------------------------------------------------------------
 
 
-async def read_publication(session: Session, name: str, comment: str) -> Publication:
+async def read_publication(session: SourceConnection, name: str, comment: str) -> Publication:
     """Describe a publication. ``comment`` is the one that this source gives its own."""
     found = await session.row(
         "SELECT to_jsonb(p), obj_description(oid, 'pg_publication'), pg_has_role(pubowner, 'USAGE'), "
@@ -58,14 +58,14 @@ async def read_publication(session: Session, name: str, comment: str) -> Publica
     return Publication(name, is_ours, True, has, row["pubviaroot"], row.get("pubgencols") == "s", omitted, version)
 
 
-async def own_publication(session: Session, comment: str) -> str | None:
+async def own_publication(session: SourceConnection, comment: str) -> str | None:
     """Return the name of the publication that has this comment."""
     statement = "SELECT pubname FROM pg_publication WHERE obj_description(oid, 'pg_publication') = %s ORDER BY oid DESC"
     name: str | None = await session.value(statement, comment)
     return name
 
 
-async def mark_publication(session: Session, name: str, comment: str, *, creates: bool) -> None:
+async def mark_publication(session: SourceConnection, name: str, comment: str, *, creates: bool) -> None:
     """Make a publication the source's own. Within a transaction."""
     publication = sql.Identifier(name)
     if creates:
@@ -76,7 +76,9 @@ async def mark_publication(session: Session, name: str, comment: str, *, creates
     await session.execute(sql.SQL("COMMENT ON PUBLICATION {} IS {}").format(publication, comment))
 
 
-async def publish(session: Session, name: str, tables: Mapping[str, Table], kept: Collection[int]) -> bool:
+async def publish(
+    session: SourceConnection, name: str, tables: Mapping[str, SourceTable], kept: Collection[int]
+) -> bool:
     """Make the source's own publication have ``tables``, and of others only ``kept``. Return whether it has changed.
 
     Raises Blocked. A table is dropped in a transaction of its own, since the application may depend on that.
@@ -96,7 +98,7 @@ async def publish(session: Session, name: str, tables: Mapping[str, Table], kept
     return bool(changes)
 
 
-async def drop_publication(session: Session, name: str) -> None:
+async def drop_publication(session: SourceConnection, name: str) -> None:
     """Remove a publication, if there is one."""
     await session.execute(sql.SQL("DROP PUBLICATION IF EXISTS {}").format(sql.Identifier(name)))
 
@@ -115,7 +117,7 @@ class Slot(NamedTuple):
     has_failover: bool
 
 
-async def read_slot(session: Session, name: str) -> Slot | None:
+async def read_slot(session: SourceConnection, name: str) -> Slot | None:
     """Describe a slot, if there is one."""
     found = await session.row(
         "SELECT (plugin = 'pgoutput' AND database = current_database()) IS TRUE, active_pid, "
@@ -127,7 +129,7 @@ async def read_slot(session: Session, name: str) -> Slot | None:
     return None if found is None else Slot(found[0], found[1], position_of(found[2]), bool(found[3]), *found[4:])
 
 
-async def free_slot(session: Session, name: str) -> Slot | None:
+async def free_slot(session: SourceConnection, name: str) -> Slot | None:
     """Return a slot once the server has noticed that its last connection has ended. Raises OttlaError."""
     until_s = asyncio.get_running_loop().time() + FREE_S
     while (slot := await read_slot(session, name)) is not None:
@@ -144,7 +146,9 @@ async def free_slot(session: Session, name: str) -> Slot | None:
     return slot
 
 
-async def check_position(replication: Replication, server: Server, origin: Origin, slot: Slot | None, lsn: int) -> None:
+async def check_position(
+    replication: Replication, server: Server, origin: SlotIdentity, slot: Slot | None, lsn: int
+) -> None:
     """Check that the server has every change after a stored position, and all before it. Raises ConfigError."""
     if origin.system not in ("", server.system):
         raise ConfigError(f"the position in the slot {origin.slot} belongs to another server.", hint=RESET)
@@ -168,14 +172,14 @@ async def check_position(replication: Replication, server: Server, origin: Origi
         )
 
 
-async def check_free_slots(session: Session) -> None:
+async def check_free_slots(session: SourceConnection) -> None:
     """Check that the server can have another slot. Raises ConfigError."""
     statement = "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots"
     if await session.value(statement) <= 0:
         raise ConfigError("all replication slots are in use.", hint="Drop one, or raise max_replication_slots.")
 
 
-async def drop_slot(session: Session, name: str) -> None:
+async def drop_slot(session: SourceConnection, name: str) -> None:
     """Remove a slot of this database, if there is one. Raises OttlaError if a connection reads it."""
     slot = await read_slot(session, name)
     if slot is not None and slot.is_local and await free_slot(session, name) is not None:

@@ -11,7 +11,7 @@ import psycopg
 from ottla.client import ConfigError
 
 from ...secrets import Secret
-from .connection import OPTIONS, Session, connected
+from .connection import OPTIONS, SourceConnection, connected
 from .messages import EPOCH_US, as_lsn, position_of
 
 _KEEPALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
@@ -30,7 +30,7 @@ class Server(NamedTuple):
     flushed: int
 
 
-class Received(NamedTuple):
+class ReceivedMessages(NamedTuple):
     """Messages of pgoutput, and the keepalive behind them."""
 
     messages: list[bytes]
@@ -43,7 +43,7 @@ class Replication:
     """A connection to PostgreSQL's log. It fails if the server is silent for ``timeout_s``."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], timeout_s: float) -> None:
-        self._session = Session(connection, timeout_s)
+        self._session = SourceConnection(connection, timeout_s)
         self._connection = connection.pgconn
         self._timeout_s = timeout_s
         self._flushed: int | None = None  # up to which the server may forget its log; None before the start
@@ -99,7 +99,7 @@ class Replication:
             raise _error_of(result)
         self._flushed = position
 
-    async def receive(self, count: int, wait_s: float) -> Received:
+    async def receive(self, count: int, wait_s: float) -> ReceivedMessages:
         """Return up to ``count`` messages, or none after ``wait_s``. Raises psycopg.Error, and TimeoutError."""
         received = _arrived(self._connection, count)
         if not received.messages and not received.reached:
@@ -143,7 +143,7 @@ class Replication:
             loop.remove_reader(socket)
 
 
-def _arrived(connection: Any, count: int) -> Received:
+def _arrived(connection: Any, count: int) -> ReceivedMessages:
     messages: list[bytes] = []
     starts: list[bytes] = []
     has_read, total = False, 0
@@ -153,7 +153,7 @@ def _arrived(connection: Any, count: int) -> Received:
             raw = bytes(data)
             if raw[:1] != b"w":
                 _, reached, _, wants_reply = _KEEPALIVE.unpack_from(raw)
-                return Received(messages, reached, bool(wants_reply), tuple(starts))
+                return ReceivedMessages(messages, reached, bool(wants_reply), tuple(starts))
             messages.append(raw[DATA_AT:])
             starts.append(raw[1:9])
             has_read, total = False, total + size
@@ -164,7 +164,7 @@ def _arrived(connection: Any, count: int) -> Received:
         else:
             connection.consume_input()  # does not wait
             has_read = True
-    return Received(messages, starts=tuple(starts))
+    return ReceivedMessages(messages, starts=tuple(starts))
 
 
 def _error_of(result: Any) -> Exception:

@@ -22,7 +22,7 @@ BETWEEN = b"\0"
 """No text of PostgreSQL has this byte."""
 
 
-class Rows(NamedTuple):
+class EncodedRows(NamedTuple):
     """The keys and values of records. ``nulls`` has, by the index of a row, the columns with the JSON value null."""
 
     keys: list[bytes]
@@ -55,7 +55,7 @@ class RowFormat:
         """Return the key of a row's record."""
         return key_of([row[name] for name in self.key_names])
 
-    def written(self, rows: Sequence[PlainRow], places: Sequence[int]) -> Rows:
+    def written(self, rows: Sequence[PlainRow], places: Sequence[int]) -> EncodedRows:
         """Return the records of whole rows. ``places`` has the index in a row of each column."""
         every = list(zip(*rows, strict=True))
         columns = {name: every[place] for name, place in zip(self._kinds, places, strict=True)}
@@ -68,7 +68,7 @@ class RowFormat:
                 for index in (index for index, value in enumerate(values) if value and value.strip() == b"null"):
                     nulls.setdefault(index, []).append(name)
         made = list(map((b"{%b}" % b",".join(forms)).__mod__, zip(*shown, strict=True)))
-        return Rows(keys_of([columns[name] for name in self.key_names]), made, nulls)
+        return EncodedRows(keys_of([columns[name] for name in self.key_names]), made, nulls)
 
 
 def keys_of(columns: Sequence[Sequence[bytes | None]]) -> list[bytes]:

@@ -21,7 +21,7 @@ class Publication(NamedTuple):
     version: int = 0  # changes when its options are set
 
 
-class Partition(NamedTuple):
+class TablePartition(NamedTuple):
     """A table that has rows of a partitioned table."""
 
     table: CatalogTable
@@ -29,11 +29,11 @@ class Partition(NamedTuple):
     began_attached: bool
 
 
-class Table(NamedTuple):
+class SourceTable(NamedTuple):
     """A table that the settings name."""
 
     entry: CatalogTable
-    partitions: tuple[Partition, ...]  # a table that is not partitioned is its own
+    partitions: tuple[TablePartition, ...]  # a table that is not partitioned is its own
     columns: tuple[Attribute, ...]  # those that records have
     excluded: frozenset[int]  # the numbers of the columns in ``exclude_columns``
 
@@ -52,7 +52,7 @@ class Table(NamedTuple):
         return tuple(column.name for column in sorted(self.key, key=lambda column: column.number))
 
 
-class Problem(NamedTuple):
+class TableProblem(NamedTuple):
     """Why a table cannot be read, and the remedy."""
 
     reason: str
@@ -60,7 +60,7 @@ class Problem(NamedTuple):
     breaks_writes: bool = False  # whether PostgreSQL refuses UPDATE and DELETE while the table is published
 
 
-class Selection:
+class TableSelection:
     """The settings that choose tables and columns."""
 
     def __init__(
@@ -71,11 +71,11 @@ class Selection:
         self.excluded_columns = [NamePattern.parse(each, 3) for each in exclude_columns]
         self.has_generated = generated
 
-    def tables(self, catalog: Mapping[int, CatalogTable]) -> dict[str, Table]:
+    def tables(self, catalog: Mapping[int, CatalogTable]) -> dict[str, SourceTable]:
         """Return the chosen tables by name. Children by inheritance are tables of their own."""
         children = _children(catalog)
         named: dict[tuple[str, ...], CatalogTable] = {(each.schema, each.name): each for each in catalog.values()}
-        found: dict[str, Table] = {}
+        found: dict[str, SourceTable] = {}
         for pattern in self.patterns:
             if pattern.names is not None:
                 left = [named[pattern.names]] if pattern.names in named else []
@@ -92,7 +92,7 @@ class Selection:
 
     def table(
         self, entry: CatalogTable, catalog: Mapping[int, CatalogTable], children: Mapping[int, list[CatalogTable]]
-    ) -> Table:
+    ) -> SourceTable:
         """Return one table with the columns that its records have. It inherits the exclusions of its parents."""
         key = () if entry.key is None else entry.key.columns
         listed = None if entry.member is None or entry.member.is_by_ancestor else entry.member.columns
@@ -111,9 +111,9 @@ class Selection:
             and (listed is None or column.number in listed)
             and (not column.generated or self.has_generated or column.number in key)
         )
-        return Table(entry, tuple(_partitions(entry, children, 0, True)), columns, excluded)
+        return SourceTable(entry, tuple(_partitions(entry, children, 0, True)), columns, excluded)
 
-    def one(self, catalog: Mapping[int, CatalogTable], oid: int) -> Table | None:
+    def one(self, catalog: Mapping[int, CatalogTable], oid: int) -> SourceTable | None:
         """Return the table with this object id, if it exists."""
         return self.table(catalog[oid], catalog, _children(catalog)) if oid in catalog else None
 
@@ -126,7 +126,7 @@ class Selection:
         named = {(each.schema, each.name) for each in catalog.values()}
         return [each for each in self.patterns if each.names is not None and each.names not in named]
 
-    def unused_exclusions(self, tables: Mapping[str, Table]) -> list[NamePattern]:
+    def unused_exclusions(self, tables: Mapping[str, SourceTable]) -> list[NamePattern]:
         """Return the items of ``exclude_columns`` that match no column."""
         names = [(it.entry.schema, it.entry.name, each.name) for it in tables.values() for each in it.entry.columns]
         return [pattern for pattern in self.excluded_columns if not any(pattern.matches(*name) for name in names)]
@@ -142,9 +142,9 @@ def _children(catalog: Mapping[int, CatalogTable]) -> Mapping[int, list[CatalogT
 
 def _partitions(
     entry: CatalogTable, children: Mapping[int, list[CatalogTable]], attachment: int, began_attached: bool
-) -> Iterator[Partition]:
+) -> Iterator[TablePartition]:
     if entry.kind != "p":
-        yield Partition(entry, attachment, began_attached)
+        yield TablePartition(entry, attachment, began_attached)
         return
     for child in children[entry.oid]:
         below = zlib.crc32(repr(child.parents).encode(), attachment)
@@ -154,69 +154,75 @@ def _partitions(
 # --- what keeps a table from being copied ----------------------------------------------------------------------------
 
 
-def problem_of(table: Table, publication: Publication) -> Problem | None:
+def problem_of(table: SourceTable, publication: Publication) -> TableProblem | None:
     """Return the first reason against a table, or None."""
     problems = (*_of_definition(table, publication), *_of_rights(table), *_of_publication(table, publication))
     return next((each for each in problems if each.breaks_writes), next(iter(problems), None))
 
 
-def _of_definition(table: Table, publication: Publication) -> Iterator[Problem]:
+def _of_definition(table: SourceTable, publication: Publication) -> Iterator[TableProblem]:
     entry = table.entry
     if entry.kind not in ("r", "p"):
-        yield Problem(f"{table} is no table, so the server does not log its changes.")
+        yield TableProblem(f"{table} is no table, so the server does not log its changes.")
         return
     if entry.key is None:
         hint = "Add one, or name the table in exclude_tables."
-        yield Problem(f"the table {table} has no primary key, so its changes have no record key.", hint, True)
+        yield TableProblem(f"the table {table} has no primary key, so its changes have no record key.", hint, True)
         return
     if entry.key.is_deferrable:
         reason = f"the primary key of {table} is DEFERRABLE, so it cannot identify the row of a change."
-        yield Problem(reason, "Make it NOT DEFERRABLE.", True)
+        yield TableProblem(reason, "Make it NOT DEFERRABLE.", True)
     for column in table.key:
         if column.number in table.excluded:
-            yield Problem(f"exclude_columns has {column.name}, which is in the primary key of {table}.")
+            yield TableProblem(f"exclude_columns has {column.name}, which is in the primary key of {table}.")
         if column.generated and not publication.has_generated:
             reason = f"the primary key of {table} has the generated column {column.name}, which is not published."
-            yield Problem(reason, "This needs PostgreSQL 18, and publish_generated_columns = stored.", True)
+            yield TableProblem(reason, "This needs PostgreSQL 18, and publish_generated_columns = stored.", True)
     for each in (partition.table for partition in table.partitions):
         default = f"Run: ALTER TABLE {each.quoted} REPLICA IDENTITY DEFAULT"
         if each.kind != "r" or not each.is_logged:
-            yield Problem(f"{each} is unlogged or foreign, so the server does not log its changes.")
+            yield TableProblem(f"{each} is unlogged or foreign, so the server does not log its changes.")
         elif each.identity == "n" or (each.identity == "i" and not (each.key and each.key.is_identity)):
-            yield Problem(f"the server does not log the primary keys of the rows that {each} loses.", default, True)
+            yield TableProblem(
+                f"the server does not log the primary keys of the rows that {each} loses.", default, True
+            )
         elif each.identity == "f" and publication.has_generated:
             for name in (column.name for column in entry.columns if column.generated == "v"):
                 reason = f"{each} has REPLICA IDENTITY FULL and the virtual column {name}, which cannot be published."
-                yield Problem(reason, default, True)
+                yield TableProblem(reason, default, True)
 
 
-def _of_rights(table: Table) -> Iterator[Problem]:
+def _of_rights(table: SourceTable) -> Iterator[TableProblem]:
     entry = table.entry
     if not entry.may_use_schema or not all(column.is_readable for column in table.columns):
-        yield Problem(
+        yield TableProblem(
             f"the user of url may not read {table}.", f"GRANT SELECT ON {entry.quoted}, and USAGE on its schema."
         )
     if entry.has_row_security:
-        yield Problem(f"row-level security may hide rows of {table} from the user of url.", "Give the user BYPASSRLS.")
+        yield TableProblem(
+            f"row-level security may hide rows of {table} from the user of url.", "Give the user BYPASSRLS."
+        )
 
 
-def _of_publication(table: Table, publication: Publication) -> Iterator[Problem]:
+def _of_publication(table: SourceTable, publication: Publication) -> Iterator[TableProblem]:
     entry, member, name = table.entry, table.entry.member, publication.name
     if publication.is_ours:
         if member is None and not entry.is_owned:
-            yield Problem(
+            yield TableProblem(
                 f"the user of url does not own {table}, so it cannot publish it.",
                 f"Let the owner run CREATE PUBLICATION NAME FOR TABLE {entry.quoted}, and set publication = NAME.",
             )
     elif member is None:
         hint = f'Let its owner run: ALTER PUBLICATION "{name}" ADD TABLE {entry.quoted}'
-        yield Problem(f"the publication {name} does not have {table}.", hint)
+        yield TableProblem(f"the publication {name} does not have {table}.", hint)
     elif member.is_by_ancestor and publication.is_via_root:
-        yield Problem(f"the publication {name} sends the changes of {table} as those of its root.", "Name the root.")
+        yield TableProblem(
+            f"the publication {name} sends the changes of {table} as those of its root.", "Name the root."
+        )
     elif not set(table.key) <= set(table.columns):
-        yield Problem(f"the column list of {table} in the publication {name} lacks a column of the primary key.")
+        yield TableProblem(f"the column list of {table} in the publication {name} lacks a column of the primary key.")
     elif entry.kind == "p" and not publication.is_via_root:
         for each in (partition.table for partition in table.partitions):
             if each.member is not None and (each.member.columns or each.member.has_filter):
                 reason = f"the publication {name} has a column list or row filter for {each}, a partition of {table}."
-                yield Problem(reason, f"Give it for {table}, with publish_via_partition_root.")
+                yield TableProblem(reason, f"Give it for {table}, with publish_via_partition_root.")

@@ -11,8 +11,8 @@ import psycopg
 
 from ...model import Batch
 from ...secrets import Secret
-from ..tables.destination import Name
-from ..tables.writer import TableSink, Writer
+from ..tables.destination import TableName
+from ..tables.writer import DatabaseWriter, TableSink
 from .connection import connected
 from .tables import PostgresTables
 
@@ -42,7 +42,7 @@ class PostgresSink(TableSink):
     async def open(self) -> None:
         """See Connector.open."""
         if not hasattr(self, "_writer"):
-            self._writer = Writer(self, table_name(self.table))
+            self._writer = DatabaseWriter(self, table_name(self.table))
         self._lock = asyncio.Lock()
         await self._connect()
         self._retrying = asyncio.create_task(self._retry())
@@ -112,8 +112,8 @@ class PostgresSink(TableSink):
                 took_s = now_s() - began_s
 
 
-def table_name(setting: str) -> Name:
+def table_name(setting: str) -> TableName:
     """Return the table that a setting names. A part that has a dot is written in double quotes."""
     found = _NAME.fullmatch(setting)
     parts = (found[1] or "public", found[2]) if found else ("public", setting)
-    return Name(*(part[1:-1].replace('""', '"') if re.fullmatch(_PART, part) else part for part in parts))
+    return TableName(*(part[1:-1].replace('""', '"') if re.fullmatch(_PART, part) else part for part in parts))

@@ -20,16 +20,25 @@ from ...tasks.encoding import unit_key
 from ...tasks.ledger import OFFSETS
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
-from .changes import Changes, Output
-from .connection import OPTIONS, Blocked, Session, connected
+from .changes import ChangeDecoder, OutputSettings
+from .connection import OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
 from .messages import position_of
 from .pieces import read_status
-from .position import Checkpoint, Origin, Policy, PositionCodec, checkpoint_of, joined, origin_of, state_of
+from .position import (
+    Checkpoint,
+    PositionCodec,
+    SlotIdentity,
+    SnapshotPolicy,
+    checkpoint_of,
+    joined,
+    origin_of,
+    state_of,
+)
 from .replication import Replication
 from .row_changes import RowChange
-from .selection import Selection, Table
-from .stream import REPORT_S, RETRY_S, Context, Stream, Survey, up_to
+from .selection import SourceTable, TableSelection
+from .stream import REPORT_S, RETRY_S, CatalogSnapshot, ChangeStream, SourceContext, up_to
 
 log = logging.getLogger("ottla.connect")
 
@@ -81,7 +90,7 @@ class PostgresSource(Source):
     """The source connects again if the server is silent for so many seconds."""
 
     _client: Client | None = None
-    _session: Session | None = None
+    _session: SourceConnection | None = None
     _replication: Replication | None = None
 
     def attach(self, client: Client) -> None:
@@ -188,10 +197,10 @@ class PostgresSource(Source):
             await replication.enable_failover(origin.slot)
         await replication.start(origin.slot, origin.publication, start.lsn)
         rows = 0 if position is None else position.get("rows", 0)
-        changes = Changes(start, context.output, context.selection, context.types.known, rows)
+        changes = ChangeDecoder(start, context.output, context.selection, context.types.known, rows)
         if adopts and not rows:
             yield Position(codec.encode(start))
-        async with aclosing(Stream(context, replication, changes, codec).items()) as items:
+        async with aclosing(ChangeStream(context, replication, changes, codec).items()) as items:
             async for item in items:
                 yield item
 
@@ -210,12 +219,12 @@ class PostgresSource(Source):
     def _is_18(self) -> bool:
         return self._session is not None and self._session.version >= 180_000
 
-    async def _connect(self) -> Session:
-        return Session(
+    async def _connect(self) -> SourceConnection:
+        return SourceConnection(
             await connected(self.url, f"{OPTIONS} -c statement_timeout={int(self.timeout_s * 1000)}"), self.timeout_s
         )
 
-    async def _known_origin(self, session: Session) -> Origin | None:
+    async def _known_origin(self, session: SourceConnection) -> SlotIdentity | None:
         """Return the slot and the publication that are certainly those of this source."""
         for position in (each for each in self.stored_positions if "lsn" in each):
             return origin_of(position, self.slot)
@@ -224,27 +233,27 @@ class PostgresSource(Source):
         is_named = bool(self.connector_name) and origin.slot == server.named_slot(self.connector_name)
         return origin if is_named or (found.exists and found.is_ours) else None
 
-    async def _new_origin(self, session: Session) -> Origin:
+    async def _new_origin(self, session: SourceConnection) -> SlotIdentity:
         """Return the slot and the publication of a source without a position. After a reset, it has them already."""
         if self._given_slot:
-            return Origin(self.slot, self.publication or self.slot)
+            return SlotIdentity(self.slot, self.publication or self.slot)
         named = server.named_slot(self.connector_name)
         own = await server.own_publication(session, self._comment)
         if self.publication or await server.read_slot(session, named) is not None:
-            return Origin(named, self.publication or own or await self._prepared(session, named))
+            return SlotIdentity(named, self.publication or own or await self._prepared(session, named))
         if own is not None:
             slot = await server.read_slot(session, own)
             is_usable = re.fullmatch(r"[a-z0-9_]+", own) and (slot is None or slot.is_local)
-            return Origin(own if is_usable else named, own)
+            return SlotIdentity(own if is_usable else named, own)
         slot = await server.read_slot(session, server.SHARED)
         found = [await server.read_publication(session, name, "") for name in (server.SHARED, named)]
         if slot is None and not any(each.exists for each in found):
-            return Origin(server.SHARED, server.SHARED)
+            return SlotIdentity(server.SHARED, server.SHARED)
         if slot is not None and slot.is_local and slot.process is None and found[0].comment is None:
             log.warning("%s gets a new slot. The slot ottla keeps the log, and is not read now.", self.connector_name)
-        return Origin(named, await self._prepared(session, named))
+        return SlotIdentity(named, await self._prepared(session, named))
 
-    async def _prepared(self, session: Session, named: str) -> str:
+    async def _prepared(self, session: SourceConnection, named: str) -> str:
         """Return the publication ``ottla`` if an administrator has prepared it for these tables, or else ``named``."""
         found = await server.read_publication(session, server.SHARED, self._comment)
         slot = await server.read_slot(session, server.SHARED)
@@ -254,14 +263,14 @@ class PostgresSource(Source):
         tables = await read_tables(session, any_of([NamePattern.parse(each) for each in self.tables]), server.SHARED)
         return server.SHARED if any(table.member is not None for table in tables.values()) else named
 
-    async def _context(self, origin: Origin) -> Context:
+    async def _context(self, origin: SlotIdentity) -> SourceContext:
         assert self._session is not None
         database = self._session.connection.info.dbname
         envelope = partial(Envelope, source=self.connector_name, database=database, decimals=self.decimals)
         is_rows = self.format == "rows"
         reads = self.unchanged_columns == "read" or (is_rows and self.uses_schema)
         reads |= self.unchanged_columns == "auto" and is_rows and not origin.upgraded
-        output = Output(
+        output = OutputSettings(
             self.connector_name,
             self.topic,
             self.format if is_rows else f"{self.format} {self.decimals}",
@@ -270,22 +279,22 @@ class PostgresSource(Source):
             self.column_types,
             reads,
         )
-        selection = Selection(self.tables, self.exclude_tables, self.exclude_columns, self.generated_columns)
+        selection = TableSelection(self.tables, self.exclude_tables, self.exclude_columns, self.generated_columns)
         labels = {NamePattern.parse(name): label for name, label in self.snapshots.items()}
-        return Context(
+        return SourceContext(
             self._session,
             TypeCache(self._session),
             selection,
             output,
             origin.publication,
             self._comment,
-            Policy(partial(_label, labels), self.snapshots_replace, self.migrations == "copy"),
+            SnapshotPolicy(partial(_label, labels), self.snapshots_replace, self.migrations == "copy"),
             partial(_topic_ids, self._client),
         )
 
     # --- checks ------------------------------------------------------------------------------------------------------
 
-    def _check(self, context: Context, survey: Survey, start: Checkpoint | None) -> None:
+    def _check(self, context: SourceContext, survey: CatalogSnapshot, start: Checkpoint | None) -> None:
         """Refuse the tables that the user has just named. Problems that came later are reported. Raises ConfigError."""
         name, selection = self.connector_name, context.selection
         named = {pattern.text for pattern in selection.patterns} | survey.missing
@@ -310,7 +319,7 @@ class PostgresSource(Source):
             if generated := [each.name for each in table.entry.columns if each.generated and each not in table.columns]:
                 log.info("%s leaves out the generated columns of %s: %s.", name, table, ", ".join(generated))
 
-    async def _check_new(self, origin: Origin, survey: Survey, system: str) -> server.Slot | None:
+    async def _check_new(self, origin: SlotIdentity, survey: CatalogSnapshot, system: str) -> server.Slot | None:
         """Check that a source without a position can have its slot and its publication. Return the slot if it exists.
 
         Raises ConfigError, or OttlaError if another source has just taken the default names.
@@ -365,7 +374,9 @@ class PostgresSource(Source):
 
     # --- the first start ---------------------------------------------------------------------------------------------
 
-    async def _create(self, context: Context, survey: Survey, origin: Origin) -> AsyncIterator[Waiting]:
+    async def _create(
+        self, context: SourceContext, survey: CatalogSnapshot, origin: SlotIdentity
+    ) -> AsyncIterator[Waiting]:
         """Create the publication and then the slot, which needs the publication at all its positions."""
         assert self._replication is not None
         session, name, has_waited = context.session, origin.publication, False
@@ -396,7 +407,9 @@ class PostgresSource(Source):
             yield Waiting("")
 
 
-async def _first_checkpoint(context: Context, origin: Origin, *, is_reset: bool) -> tuple[Checkpoint, list[Item]]:
+async def _first_checkpoint(
+    context: SourceContext, origin: SlotIdentity, *, is_reset: bool
+) -> tuple[Checkpoint, list[Item]]:
     """Return the position of a new slot. After a reset, an empty table needs a record for its new generation."""
     slot = await server.read_slot(context.session, origin.slot)
     if slot is None:
@@ -413,7 +426,7 @@ async def _first_checkpoint(context: Context, origin: Origin, *, is_reset: bool)
     return Checkpoint(slot.confirmed, 0, states), records
 
 
-def _label(labels: Mapping[NamePattern, str], table: Table) -> str:
+def _label(labels: Mapping[NamePattern, str], table: SourceTable) -> str:
     return ",".join(label for name, label in labels.items() if name.matches(table.entry.schema, table.entry.name))
 
 

@@ -25,14 +25,23 @@ from ottla.client import ConfigError
 
 from ...model import Bad, CaughtUp, Item, Items, Position, Waiting
 from .catalog import TypeCache, ancestors_of, any_of, read_tables
-from .changes import Changes, Incomplete, Output, TableWriter
-from .connection import Blocked, Session
+from .changes import ChangeDecoder, Incomplete, OutputSettings, TableWriter
+from .connection import Blocked, SourceConnection
 from .messages import Relation
-from .pieces import Reader, Snapshot, TableChanged, read_status, watermark
-from .position import Checkpoint, Policy, PositionCodec, TableState, Topic, Verdict, reconcile, renamed_exclusion
+from .pieces import SnapshotReader, TableChanged, TransactionSnapshot, read_status, watermark
+from .position import (
+    Checkpoint,
+    PositionCodec,
+    SnapshotPolicy,
+    TableDecision,
+    TableState,
+    TableTopic,
+    reconcile,
+    renamed_exclusion,
+)
 from .publication import RESET, publish, read_publication
 from .replication import Replication
-from .selection import Problem, Publication, Selection, Table, problem_of
+from .selection import Publication, SourceTable, TableProblem, TableSelection, problem_of
 
 log = logging.getLogger("ottla.connect")
 
@@ -51,41 +60,41 @@ FORGOTTEN_MAX = 100
 """The position keeps the generations of so many tables that are no longer read."""
 
 
-class Survey(NamedTuple):
+class CatalogSnapshot(NamedTuple):
     """The tables that the settings name, at one moment."""
 
     publication: Publication
-    tables: dict[str, Table]  # that exist
-    problems: dict[str, Problem]  # also for names that no table has
+    tables: dict[str, SourceTable]  # that exist
+    problems: dict[str, TableProblem]  # also for names that no table has
     missing: frozenset[str]
     topic_ids: Mapping[str, str]  # empty for a topic that does not exist
 
     @property
-    def usable(self) -> dict[str, Table]:
+    def usable(self) -> dict[str, SourceTable]:
         """The tables without a problem."""
         return {name: table for name, table in self.tables.items() if name not in self.problems}
 
 
-class Context(NamedTuple):
+class SourceContext(NamedTuple):
     """The connection and the settings of a source."""
 
-    session: Session
+    session: SourceConnection
     types: TypeCache
-    selection: Selection
-    output: Output
+    selection: TableSelection
+    output: OutputSettings
     publication: str
     comment: str  # of the source's own publication
-    policy: Policy
+    policy: SnapshotPolicy
     topic_ids: Callable[[Collection[str]], Awaitable[Mapping[str, str]]]
 
-    async def survey(self, publication: Publication | None = None) -> Survey:
+    async def survey(self, publication: Publication | None = None) -> CatalogSnapshot:
         """Read the catalog."""
         publication = publication or await read_publication(self.session, self.publication, self.comment)
         catalog = await read_tables(self.session, any_of(self.selection.patterns), self.publication)
         tables = self.selection.tables(catalog)
         await self.types.load((each.type, each.modifier) for table in tables.values() for each in table.columns)
         missing = frozenset(pattern.text for pattern in self.selection.missing(catalog))
-        problems = {name: Problem(f"there is no table {name}.") for name in sorted(missing)}
+        problems = {name: TableProblem(f"there is no table {name}.") for name in sorted(missing)}
         topics: dict[str, tuple[str, str]] = {}
         for name, table in sorted(tables.items(), key=lambda item: item[1].entry.oid):
             exact = self.output.topic.format(schema=table.entry.schema, table=table.entry.name)
@@ -95,23 +104,27 @@ class Context(NamedTuple):
             if (problem := problem_of(table, publication)) is not None:
                 problems[name] = problem
             elif as_named != exact:
-                problems[name] = Problem(f"{name} would have the topic of {other}.", "Read it with another source.")
-        return Survey(publication, tables, problems, missing, await self.topic_ids(topics.keys()))
+                problems[name] = TableProblem(
+                    f"{name} would have the topic of {other}.", "Read it with another source."
+                )
+        return CatalogSnapshot(publication, tables, problems, missing, await self.topic_ids(topics.keys()))
 
-    def reader(self) -> Reader:
+    def reader(self) -> SnapshotReader:
         """Return a reader of tables."""
         as_texts = self.output.envelope is not None
-        return Reader(self.session, self.selection, self.types, self.publication, as_texts=as_texts)
+        return SnapshotReader(self.session, self.selection, self.types, self.publication, as_texts=as_texts)
 
-    def writer(self, table: Table, state: TableState) -> TableWriter:
+    def writer(self, table: SourceTable, state: TableState) -> TableWriter:
         """Return the writer for a table as the catalog has it."""
         return TableWriter.of(self.output, table, state, self.types.known)
 
-    def _topic(self, table: Table, survey: Survey) -> Topic:
+    def _topic(self, table: SourceTable, survey: CatalogSnapshot) -> TableTopic:
         name = self.output.topic_of(table.entry.schema, table.entry.name)
-        return Topic(name, self.output.format, survey.topic_ids.get(name))
+        return TableTopic(name, self.output.format, survey.topic_ids.get(name))
 
-    def reconciled(self, survey: Survey, states: Mapping[str, TableState], now_us: int) -> dict[str, Verdict]:
+    def reconciled(
+        self, survey: CatalogSnapshot, states: Mapping[str, TableState], now_us: int
+    ) -> dict[str, TableDecision]:
         """Return the tables whose states differ from the catalog."""
         found = {
             name: reconcile(
@@ -121,28 +134,32 @@ class Context(NamedTuple):
         }
         for name, state in states.items():
             if name not in survey.tables and name not in survey.missing:
-                found[name] = Verdict(TableState(schema=state.schema, generation=state.generation))
+                found[name] = TableDecision(TableState(schema=state.schema, generation=state.generation))
         return {name: verdict for name, verdict in found.items() if verdict.state != states.get(name)}
 
 
 class Migration(NamedTuple):
     """A catalog that differs from the states of the tables, and waits until the changes have reached ``until``."""
 
-    survey: Survey
+    survey: CatalogSnapshot
     until: int
     time_us: int
 
 
-class Stream:
+class ChangeStream:
     """Reads a slot that has been started."""
 
-    def __init__(self, context: Context, replication: Replication, changes: Changes, codec: PositionCodec) -> None:
+    def __init__(
+        self, context: SourceContext, replication: Replication, changes: ChangeDecoder, codec: PositionCodec
+    ) -> None:
         self._context, self._replication, self._changes, self._codec = context, replication, changes, codec
         self._session, self._name = context.session, context.output.source
         self._reader = context.reader()
-        self._survey: Survey | None = None
-        self._snapshot: Snapshot | None = None  # with which the catalog was read; None if it must be read again
-        self._settled: tuple[Survey, Mapping[str, TableState]] | None = None  # the last ones that have agreed
+        self._survey: CatalogSnapshot | None = None
+        self._snapshot: TransactionSnapshot | None = (
+            None  # with which the catalog was read; None if it must be read again
+        )
+        self._settled: tuple[CatalogSnapshot, Mapping[str, TableState]] | None = None  # the last ones that have agreed
         self._migration: Migration | None = None
         self._reading: asyncio.Task[None] | None = None
         self._blocked: dict[str, tuple[str, float]] = {}  # for each activity, what it waits for, and since when
@@ -321,7 +338,7 @@ class Stream:
         if not self._has_reached(self._next_event() or self._end):
             self._replication.send_status(asks=True)
 
-    async def _published(self, survey: Survey) -> Survey:
+    async def _published(self, survey: CatalogSnapshot) -> CatalogSnapshot:
         """Let the source's own publication follow the catalog, and return the catalog after that."""
         if not survey.publication.exists:
             raise ConfigError(f"the publication {survey.publication.name} was dropped.", hint=RESET)
@@ -343,7 +360,7 @@ class Stream:
         tables = {name: table for name, table in survey.tables.items() if name not in waiting}
         return survey._replace(tables=tables, missing=survey.missing | waiting)
 
-    def _learn(self, survey: Survey) -> None:
+    def _learn(self, survey: CatalogSnapshot) -> None:
         """Note the newest definitions. Raises ConfigError."""
         changes, known = self._changes, {} if self._survey is None else self._survey.problems
         by_oid = {table.entry.oid: table for table in survey.tables.values()}
@@ -405,7 +422,7 @@ class Stream:
 
     # --- rows --------------------------------------------------------------------------------------------------------
 
-    def _to_copy(self) -> Iterator[Table]:
+    def _to_copy(self) -> Iterator[SourceTable]:
         survey = self._survey
         for name, state in self._changes.states.items():
             if state.copies and survey is not None and name in survey.tables and name not in survey.problems:

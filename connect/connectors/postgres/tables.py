@@ -16,19 +16,19 @@ from ...model import DestinationError
 from ..tables.column_types import JSONS, can_round, holds, is_rounded, parse_type, postgres_type, widened
 from ..tables.destination import (
     Cells,
-    Change,
     Column,
     ConflictError,
     Converter,
-    Name,
+    DestinationTable,
+    KeyChange,
     RefusedError,
     RoundedError,
-    Table,
     TableError,
+    TableName,
     quoted,
 )
-from ..tables.records import Run, Shape, text_of
-from .copied_rows import CopiedRows, Unusual, qualified, upsert
+from ..tables.records import RecordRun, RecordShape, text_of
+from .copied_rows import BulkCopy, NotCopyable, qualified, upsert
 
 NAME_BYTES = 63
 ROWS = "\0"
@@ -83,7 +83,7 @@ class PostgresTables:
     def __init__(self, connection: psycopg.AsyncConnection[Any]) -> None:
         self._connection = connection
         self._depth = 0
-        self.copied = CopiedRows(connection)
+        self.copied = BulkCopy(connection)
 
     @contextmanager
     def _errors(self, *, of_rows: bool = False) -> Iterator[None]:
@@ -135,7 +135,7 @@ class PostgresTables:
         """See Database.own_table. CREATE TABLE IF NOT EXISTS would need the right to create one."""
         select = "SELECT to_regclass(?)::oid::bigint"
         if (await self.query(select, name))[0][0] is None and definition:
-            await self.lock(Name("", name), is_exclusive=True)
+            await self.lock(TableName("", name), is_exclusive=True)
             try:
                 await self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition})")
             except DestinationError as error:
@@ -144,12 +144,12 @@ class PostgresTables:
         found: int | None = (await self.query(select, name))[0][0]
         return found
 
-    async def lock(self, name: Name, *, is_exclusive: bool) -> None:
+    async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
         """See Database.lock."""
         number = int.from_bytes(hashlib.blake2b(f"ottla {name}".encode(), digest_size=7).digest())
         await self.query(f"SELECT pg_advisory_xact_lock{'' if is_exclusive else '_shared'}(?::bigint)", number)
 
-    async def describe(self, name: Name) -> Table | None:
+    async def describe(self, name: TableName) -> DestinationTable | None:
         """See Database.describe."""
         _check_lengths(*name)
         found = await self.query(TABLE, qualified(name))
@@ -165,7 +165,7 @@ class PostgresTables:
         key = next((numbers for is_primary, _, numbers in indexes or () if is_primary), ())
         arbiters = [frozenset(map(names.__getitem__, numbers)) for _, is_plain, numbers in indexes or () if is_plain]
         primary_key = tuple(names[number] for number in key)
-        table = Table(name, oid, columns, primary_key, [] if has_children else arbiters, is_referenced)
+        table = DestinationTable(name, oid, columns, primary_key, [] if has_children else arbiters, is_referenced)
         table.has_row_security, table.has_children, table.is_unlogged = has_row_security, has_children, is_unlogged
         return table
 
@@ -177,7 +177,7 @@ class PostgresTables:
         """See Database.inferred_type."""
         return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
 
-    def changed_type(self, table: Table, column: Column, declared: str, dialect: str) -> str | None:
+    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
         """See Database.changed_type. The declared types of SQLite say too little about the values."""
         return None if dialect == "sqlite" else widened(column.type, declared)
 
@@ -185,7 +185,7 @@ class PostgresTables:
         """See Database.key_type."""
         return column.type
 
-    def converter(self, column: Column, name: str, shape: Shape) -> Converter:
+    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
         """See Database.converter."""
         declared, is_sqlite = shape.types.get(name, ""), shape.dialect == "sqlite"
         if shape.has_bytes(name, is_binary=column.type == "bytea"):
@@ -211,54 +211,54 @@ class PostgresTables:
 
         return checked
 
-    async def create(self, name: Name, types: dict[str, str], key: Sequence[str]) -> None:
+    async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
         """See Database.create."""
         _check_lengths(*types)
         if not await self.query("SELECT 1 FROM pg_namespace WHERE nspname = ?", name.schema):
-            await self.lock(Name(name.schema, ""), is_exclusive=True)
+            await self.lock(TableName(name.schema, ""), is_exclusive=True)
             await self._run(f"CREATE SCHEMA IF NOT EXISTS {quoted(name.schema)}")
         columns = ", ".join(f"{quoted(column)} {kind}" for column, kind in types.items())
         await self._run(f"CREATE TABLE {qualified(name)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
 
-    async def _alter(self, table: Table, action: str) -> None:
+    async def _alter(self, table: DestinationTable, action: str) -> None:
         await self._run(f"ALTER TABLE {qualified(table.name)} {action}")
 
-    async def add_column(self, table: Table, name: str, kind: str) -> None:
+    async def add_column(self, table: DestinationTable, name: str, kind: str) -> None:
         """See Database.add_column."""
         _check_lengths(name)
         await self._alter(table, f"ADD COLUMN {quoted(name)} {kind}")
 
-    async def set_type(self, table: Table, name: str, kind: str) -> None:
+    async def set_type(self, table: DestinationTable, name: str, kind: str) -> None:
         """See Database.set_type."""
         await self._alter(table, f"ALTER COLUMN {quoted(name)} TYPE {kind} USING {quoted(name)}::{kind}")
 
-    async def allow_null(self, table: Table, name: str) -> None:
+    async def allow_null(self, table: DestinationTable, name: str) -> None:
         """See Database.allow_null."""
         await self._alter(table, f"ALTER COLUMN {quoted(name)} DROP NOT NULL")
 
-    async def set_primary_key(self, table: Table, key: Sequence[str]) -> None:
+    async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
         """See Database.set_primary_key."""
         select = "SELECT conname FROM pg_constraint WHERE conrelid = ?::bigint::oid AND contype = 'p'"
         drops = "".join(f"DROP CONSTRAINT {quoted(name)}, " for (name,) in await self.query(select, table.id))
         await self._alter(table, f"{drops}ADD PRIMARY KEY ({', '.join(map(quoted, key))})")
 
-    async def rename_column(self, table: Table, old: str, new: str) -> None:
+    async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
         """See Database.rename_column."""
         _check_lengths(new)
         await self._alter(table, f"RENAME COLUMN {quoted(old)} TO {quoted(new)}")
 
-    async def is_empty(self, table: Table) -> bool:
+    async def is_empty(self, table: DestinationTable) -> bool:
         """See Database.is_empty."""
         return not await self._run(f"SELECT 1 FROM {qualified(table.name)} LIMIT 1")
 
-    async def delete_all(self, table: Table) -> None:
+    async def delete_all(self, table: DestinationTable) -> None:
         """See Database.delete_all. TRUNCATE would need another right, block readers, and fail for a foreign key."""
         await self._restrict(table)
         await self._run(f"DELETE FROM {qualified(table.name)}", of_rows=True)
         if table.has_row_security and not await self.is_empty(table):
             raise _no_policy(table, "DELETE")
 
-    async def _restrict(self, table: Table, rows: "_Rows | None" = None, match: str = "") -> None:
+    async def _restrict(self, table: DestinationTable, rows: "_Rows | None" = None, match: str = "") -> None:
         """Raise ConflictError if deleting these rows, or all, would delete or change others through a foreign key."""
         cascades = await self.query(CASCADES, table.id) if table.is_referenced else []
         if not cascades:
@@ -273,15 +273,15 @@ class PostgresTables:
             stays = (
                 " WHERE NOT EXISTS (SELECT FROM d WHERE (d.tableoid, d.ctid) = (c.tableoid, c.ctid))" if is_own else ""
             )
-            select = f"SELECT 1 FROM d t JOIN {qualified(Name(schema, child))} c ON {refers}{stays} LIMIT 1"
+            select = f"SELECT 1 FROM d t JOIN {qualified(TableName(schema, child))} c ON {refers}{stays} LIMIT 1"
             if await self._run(f"WITH d AS (SELECT t.tableoid, t.ctid, {columns} FROM {deleted}) {select}", argument):
                 raise ConflictError(f"rows of {child} refer to a row of an earlier generation, by {constraint}")
 
-    async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
+    async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
         """See Database.keys."""
         return await self._run(f"SELECT {_texts(names)} FROM {qualified(table.name)} t")
 
-    async def delete(self, table: Table, changes: Sequence[Change]) -> None:
+    async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
         """See Database.delete."""
         rows = _Rows(table, [change.key for change in changes])
         if changes[0].is_restricted:
@@ -296,7 +296,7 @@ class PostgresTables:
             if any(number not in done for (number,) in visible):
                 raise _no_policy(rows.table, command)
 
-    async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
+    async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
         """See Database.write."""
         first = changes[0]
         names = list(first.row or ())
@@ -324,7 +324,7 @@ class PostgresTables:
             await self._insert(table, [change.row or {} for change in absent])
         return absent if is_partial else []
 
-    async def _update(self, rows: "_Rows", first: Change) -> set[int]:
+    async def _update(self, rows: "_Rows", first: KeyChange) -> set[int]:
         """Update the rows that exist, and return their numbers."""
         names = [name for name in rows.written if name not in first.key and not rows.table.columns[name].is_identity]
         if names:
@@ -336,7 +336,7 @@ class PostgresTables:
         await self._check_policy(rows, rows.match(first), "UPDATE", found)
         return found
 
-    async def _insert(self, table: Table, cells: list[Cells]) -> None:
+    async def _insert(self, table: DestinationTable, cells: list[Cells]) -> None:
         rows = _Rows(table, cells)
         await self._run(upsert(table, rows.written, rows.select(), []), rows.json())
 
@@ -347,7 +347,7 @@ class PostgresTables:
         await self._check_policy(rows, condition, "DELETE")
         return rows.by_number(names, found)
 
-    async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
+    async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
         """See Database.vacate. Rows to which others refer are not deleted, since that could cascade."""
         rows = _Rows(table, [change.key for change in changes])
         if not table.is_referenced:
@@ -365,7 +365,9 @@ class PostgresTables:
         await self._run(f"UPDATE {rows.target} SET {nulls} FROM {joined}", rows.json())
         return rows.by_number(names, old)
 
-    async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
+    async def copy(
+        self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]
+    ) -> bool:
         """See Database.copy."""
         rows = None if table.has_children else self.copied.rows_of(table, runs)
         if rows is None:
@@ -381,7 +383,12 @@ class PostgresTables:
                 return True
             except ConflictError:
                 self.copied.exist()
-            except (Unusual, RefusedError, TableError, psycopg.Error):  # which the general path explains, or can write
+            except (
+                NotCopyable,
+                RefusedError,
+                TableError,
+                psycopg.Error,
+            ):  # which the general path explains, or can write
                 break
         self.copied.fail()
         return False
@@ -390,7 +397,7 @@ class PostgresTables:
 class _Rows:
     """Rows with the same columns as the argument of a statement. They are ``r`` in it, and the table is ``t``."""
 
-    def __init__(self, table: Table, cells: list[Cells]) -> None:
+    def __init__(self, table: DestinationTable, cells: list[Cells]) -> None:
         self.table, self.cells = table, cells
         self._aliases = {name: f"c{number}" for number, name in enumerate(cells[0])}
         self.written = [name for name in self._aliases if not table.columns[name].is_generated]
@@ -417,7 +424,7 @@ class _Rows:
         """Return a query for the columns that can be written."""
         return f"SELECT {', '.join(map(self.value, self.written))} FROM {self.source}"
 
-    def match(self, change: Change) -> str:
+    def match(self, change: KeyChange) -> str:
         """Return the condition that joins the table with the rows."""
         conditions = [f"t.{quoted(name)} = {self.value(name)}" for name in change.key]
         exact = [name for name in change.key if change.is_exact and self.table.columns[name].is_ambiguous]
@@ -430,7 +437,7 @@ class _Rows:
         return [dict(cells.get(number, {})) for number in range(len(self.cells))]
 
 
-def _no_policy(table: Table, command: str) -> TableError:
+def _no_policy(table: DestinationTable, command: str) -> TableError:
     hint = f"Create a policy for {command}, or give the user of url BYPASSRLS."
     return TableError(f"row-level security lets {command} skip rows of {table.name}.", hint=hint)
 

@@ -29,7 +29,7 @@ SAME_MAX = 10_000
 RECENT = 16
 """So many of the last rows are anchors. Before them, the distance between anchors doubles."""
 
-Row = dict[str, Any]
+SqliteRow = dict[str, Any]
 Anchor = list[Any]
 """The count of rows that were read before a row, its rowid or value, its digest, and the number of its columns."""
 
@@ -63,7 +63,7 @@ class NewRows:
         query = f"SELECT {expression} FROM {quoted(self._table)} WHERE {condition}"
         return self._database.execute(query, arguments).fetchone()[0]
 
-    def _rows(self, condition: str, *arguments: Any, extra: str = "0") -> Iterator[tuple[Any, Any, Row]]:
+    def _rows(self, condition: str, *arguments: Any, extra: str = "0") -> Iterator[tuple[Any, Any, SqliteRow]]:
         """Yield the cursor value of each row, the value of ``extra``, and the row."""
         query = f"SELECT {self._cursor_sql}, {extra}, * FROM {quoted(self._table)} WHERE {condition}"
         with closing(self._database.execute(query, arguments)) as cursor:
@@ -77,7 +77,7 @@ class NewRows:
             _digest([*row.values()][:width]) == digest for *_, row in self._rows(f"{self._cursor_sql} = ?", cursor)
         )
 
-    def _add_anchors(self, rows: list[tuple[Any, Row]]) -> None:
+    def _add_anchors(self, rows: list[tuple[Any, SqliteRow]]) -> None:
         first = self._anchors[-1][0] + 1 if self._anchors else 0
         last = first + len(rows) - 1
 
@@ -103,7 +103,7 @@ class NewRows:
         self._count = count
         return has_grown
 
-    def by_rowid(self, position: Any, *, counts: bool) -> tuple[list[Row], Any]:
+    def by_rowid(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
         """Return the next rows and the position after them. With ``counts``, the earlier rows are counted."""
         last = position
         if isinstance(position, dict):
@@ -120,7 +120,7 @@ class NewRows:
         if valid is None:
             self._anchors, self._count = [], 0
         condition = f"{self._cursor_sql} {'>=' if valid is None else '>'} ? ORDER BY {self._cursor_sql}"
-        rows: list[tuple[Any, Row]] = []
+        rows: list[tuple[Any, SqliteRow]] = []
         size = 0
         for cursor, _, row in self._rows(condition, _after(None) if valid is None else valid):
             rows.append((cursor, row))
@@ -157,7 +157,7 @@ class NewRows:
         found = self._database.execute(select, (self._table,)).fetchone()
         return found[0] if found else -math.inf
 
-    def by_column(self, position: Any, *, counts: bool) -> tuple[list[Row], Any]:
+    def by_column(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
         """See by_rowid. Several rows may share a value, so the position has the digests of those with the last one."""
         value, seen = self._valid_value(position, counts) if position else (None, set[str]())
         if value is None:
@@ -165,7 +165,7 @@ class NewRows:
         if counts and self._value("count(*)", f"{self._cursor_sql} IS NULL"):
             self._warn(f"rows of {self._table} in which {self._cursor_sql} is NULL are not read")
         since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
-        rows: list[tuple[Any, Row]] = []
+        rows: list[tuple[Any, SqliteRow]] = []
         present: set[str] = set()  # the rows that have the value now
         equal: Counter[str] = Counter()
         begin, size, passed = value, 0, 0
@@ -241,5 +241,5 @@ def _digest(values: Any) -> str:
     return hashlib.blake2b(msgspec.json.encode(values), digest_size=8).hexdigest()
 
 
-def _size(row: Row) -> int:
+def _size(row: SqliteRow) -> int:
     return sum(len(value) if isinstance(value, str | bytes) else 8 for value in row.values())

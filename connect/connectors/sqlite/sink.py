@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ...model import Batch
-from ..tables.destination import Name, TableError
-from ..tables.writer import TableSink, Writer
+from ..tables.destination import TableError, TableName
+from ..tables.writer import DatabaseWriter, TableSink
 from .database import open_database
 from .tables import SqliteTables, explained
 
@@ -27,7 +27,7 @@ class SqliteSink(TableSink):
     def open(self) -> None:  # type: ignore[override]
         """See Connector.open."""
         if not hasattr(self, "_writer"):
-            self._writer = Writer(self, Name("", self.table), ignores_case=True)
+            self._writer = DatabaseWriter(self, TableName("", self.table), ignores_case=True)
         if self.create and not Path(self.file).exists():
             Path(self.file).touch()
         with explained():

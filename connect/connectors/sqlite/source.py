@@ -17,7 +17,7 @@ from ...table_headers import BLOBS, KEY, TABLE, TableHeader
 from ..rows import key_of
 from ..tables.destination import quoted
 from .database import columns_of, open_database, primary_key
-from .new_rows import NewRows, Row, rowid_name
+from .new_rows import NewRows, SqliteRow, rowid_name
 
 log = logging.getLogger("ottla.connect")
 
@@ -87,7 +87,7 @@ class SqliteSource(Source):
                 counts = False
                 yield records
 
-    def _check_keys(self, database: sqlite3.Connection, table: str, keys: list[str], rows: list[Row]) -> None:
+    def _check_keys(self, database: sqlite3.Connection, table: str, keys: list[str], rows: list[SqliteRow]) -> None:
         """Warn about keys that only SQLite tells apart: several NULLs, and values such as 1 and '1'."""
         for name in keys if rows else ():
             values = [row[name] for row in rows]
@@ -147,12 +147,12 @@ def _outdated(database: sqlite3.Connection, table: str, position: Any, definitio
     return f"the column {added[0]} was added with values" if added else ""
 
 
-def _blobs(row: Row) -> Headers:
+def _blobs(row: SqliteRow) -> Headers:
     names = [name for name, value in row.items() if isinstance(value, bytes)]
     return ((BLOBS, msgspec.json.encode(names)),) if names else ()
 
 
-def _key(row: Row, keys: list[str]) -> str | None:
+def _key(row: SqliteRow, keys: list[str]) -> str | None:
     return key_of([str(row[name]) for name in keys]) if keys else None
 
 

@@ -19,18 +19,18 @@ from ..tables.column_types import FLOATS, JSONS, NUMBERS, TEXTS, TIMESTAMPTZ, af
 from ..tables.destination import (
     Cell,
     Cells,
-    Change,
     Column,
     ConflictError,
     Converter,
-    Name,
+    DestinationTable,
+    KeyChange,
     RefusedError,
     RoundedError,
-    Table,
     TableError,
+    TableName,
     quoted,
 )
-from ..tables.records import Run, Shape, key_value, text_of
+from ..tables.records import RecordRun, RecordShape, key_value, text_of
 from .definition import Definition
 
 MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
@@ -49,7 +49,7 @@ HINTS = {
 
 
 @contextmanager
-def explained(table: Table | None = None) -> Iterator[None]:
+def explained(table: DestinationTable | None = None) -> Iterator[None]:
     """Translate SQLite's errors. Only those of statements that write the rows of ``table`` can be a record's fault."""
     try:
         yield
@@ -75,7 +75,7 @@ class SqliteTables:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
 
-    def _run(self, statement: str, *arguments: Any, rows_of: Table | None = None) -> list[Any]:
+    def _run(self, statement: str, *arguments: Any, rows_of: DestinationTable | None = None) -> list[Any]:
         with explained(rows_of):
             return self._connection.execute(statement, arguments).fetchall()
 
@@ -105,10 +105,10 @@ class SqliteTables:
             self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
         return 1 if self._run("SELECT 1 FROM sqlite_master WHERE name = ?", name) else None
 
-    async def lock(self, name: Name, *, is_exclusive: bool) -> None:
+    async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
         """See Database.lock. A transaction has locked the whole file already."""
 
-    async def describe(self, name: Name) -> Table | None:
+    async def describe(self, name: TableName) -> DestinationTable | None:
         """See Database.describe."""
         select = "SELECT name, type, sql FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
         found = self._run(select, name.table)
@@ -136,7 +136,9 @@ class SqliteTables:
             for column, kind, is_not_null, default, place, hidden in about
         }
         arbiters = [frozenset(key)] if key else []
-        table = Table(Name("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True)
+        table = DestinationTable(
+            TableName("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True
+        )
         if "CONFLICT" in create.upper():
             table.conflict_clauses = Definition(create).conflict_clauses()
         return table
@@ -157,7 +159,7 @@ class SqliteTables:
         """See Database.inferred_type. A column without a type keeps every value as it is."""
         return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
 
-    def changed_type(self, table: Table, column: Column, declared: str, dialect: str) -> str | None:
+    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
         """See Database.changed_type."""
         present, wanted, kind = affinity(column.type), sqlite_type(declared, dialect), parse_type(declared)
         if present not in NUMERIC or (present == wanted and not column.is_identity):
@@ -177,7 +179,7 @@ class SqliteTables:
                 return kind
         return "numeric" if affinity(declared) in NUMERIC[:2] else "text"
 
-    def converter(self, column: Column, name: str, shape: Shape) -> Converter:
+    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
         """See Database.converter."""
         declared, kind, is_sqlite = shape.types.get(name, ""), affinity(column.type), shape.dialect == "sqlite"
         has_bytes = shape.has_bytes(name, is_binary=kind == "BLOB")
@@ -217,17 +219,17 @@ class SqliteTables:
 
         return convert
 
-    async def create(self, name: Name, types: dict[str, str], key: Sequence[str]) -> None:
+    async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
         """See Database.create."""
         columns = ", ".join(f"{quoted(column)} {kind}".strip() for column, kind in types.items())
         self._run(f"CREATE TABLE {quoted(name.table)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
 
-    async def add_column(self, table: Table, name: str, kind: str) -> None:
+    async def add_column(self, table: DestinationTable, name: str, kind: str) -> None:
         """See Database.add_column."""
         self._run(f"ALTER TABLE {quoted(table.name.table)} ADD COLUMN {quoted(name)} {kind}")
 
     @contextmanager
-    def _rebuilt(self, table: Table) -> Iterator[Definition]:
+    def _rebuilt(self, table: DestinationTable) -> Iterator[Definition]:
         """Replace a table by one with an edited definition, and the same rows, indexes and triggers."""
         name, new = table.name.table, "ottla_rebuilt"
         select = "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
@@ -244,39 +246,39 @@ class SqliteTables:
         finally:
             self._run("PRAGMA legacy_alter_table = OFF")
 
-    async def set_type(self, table: Table, name: str, kind: str) -> None:
+    async def set_type(self, table: DestinationTable, name: str, kind: str) -> None:
         """See Database.set_type."""
         with self._rebuilt(table) as definition:
             definition.set_type(name, kind)
 
-    async def allow_null(self, table: Table, name: str) -> None:
+    async def allow_null(self, table: DestinationTable, name: str) -> None:
         """See Database.allow_null."""
         with self._rebuilt(table) as definition:
             definition.allow_null(name)
 
-    async def set_primary_key(self, table: Table, key: Sequence[str]) -> None:
+    async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
         """See Database.set_primary_key."""
         with self._rebuilt(table) as definition:
             definition.set_primary_key(key)
 
-    async def rename_column(self, table: Table, old: str, new: str) -> None:
+    async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
         """See Database.rename_column."""
         self._run(f"ALTER TABLE {quoted(table.name.table)} RENAME COLUMN {quoted(old)} TO {quoted(new)}")
 
-    async def is_empty(self, table: Table) -> bool:
+    async def is_empty(self, table: DestinationTable) -> bool:
         """See Database.is_empty."""
         return not self._run(f"SELECT 1 FROM {quoted(table.name.table)} LIMIT 1")
 
-    async def delete_all(self, table: Table) -> None:
+    async def delete_all(self, table: DestinationTable) -> None:
         """See Database.delete_all."""
         self._run(f"DELETE FROM {quoted(table.name.table)}", rows_of=table)
 
-    async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
+    async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
         """See Database.keys."""
         texts = ", ".join(f"CAST({quoted(name)} AS TEXT)" for name in names)
         return self._run(f"SELECT {texts} FROM {quoted(table.name.table)}")
 
-    async def delete(self, table: Table, changes: Sequence[Change]) -> None:
+    async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
         """See Database.delete. A key without types is text, whereas its row may have a number or another text."""
         statement = f"DELETE FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
         kinds = [affinity(table.columns[name].type) for name in changes[0].key]
@@ -287,7 +289,7 @@ class SqliteTables:
                     if self._connection.execute(statement, key).rowcount:
                         break
 
-    async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
+    async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
         """See Database.write.
 
         OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows. It also overrides those of the
@@ -301,7 +303,7 @@ class SqliteTables:
         insert = f"INSERT{abort} INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
         assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
         update = f"UPDATE{abort} {target} SET {assignments} WHERE {_match(first)}"
-        absent: list[Change] = []
+        absent: list[KeyChange] = []
         lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
         is_whole = not (first.lacks or first.is_obsolete or lacks_required)
         has_null_key = any(None in change.key.values() for change in changes)  # which conflicts with no row
@@ -322,7 +324,7 @@ class SqliteTables:
                     self._connection.execute(insert, [*map(row.__getitem__, names)])
         return absent
 
-    async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
+    async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
         """See Database.vacate. The sink's connection does not enforce foreign keys, so nothing cascades."""
         names = [column.name for column in table.columns.values() if not column.is_generated]
         rows = f"FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
@@ -333,12 +335,14 @@ class SqliteTables:
             old.append(dict(zip(names, found[0], strict=True)) if found else {})
         return old
 
-    async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
+    async def copy(
+        self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]
+    ) -> bool:
         """See Database.copy. SQLite has no faster path."""
         return False
 
 
-def _match(change: Change) -> str:
+def _match(change: KeyChange) -> str:
     return " AND ".join(f"{quoted(name)} IS ?" for name in change.key)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import msgspec
 
 from .changes import grouped
-from .destination import Change, ConflictError, Database, RefusedError, Table
+from .destination import ConflictError, Database, DestinationTable, KeyChange, RefusedError
 from .records import spelling
 
 ROUNDS = 8
@@ -30,11 +30,11 @@ class Applier:
     With ``has_spellings`` several changes may belong to one row, whose key they write in different ways.
     """
 
-    def __init__(self, database: Database, table: Table, *, has_spellings: bool = False) -> None:
+    def __init__(self, database: Database, table: DestinationTable, *, has_spellings: bool = False) -> None:
         self._database, self._table, self._has_spellings = database, table, has_spellings
         self.absent: set[str] = set()
 
-    async def apply(self, changes: dict[str, Change]) -> dict[str, Change]:
+    async def apply(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
         """Apply changes, and return those that stay pending. Raises ChangeError."""
         left = await self._halving(changes)
         for _ in range(ROUNDS):
@@ -45,8 +45,8 @@ class Applier:
                 break
         return left
 
-    async def _halving(self, changes: dict[str, Change]) -> dict[str, Change]:
-        left: dict[str, Change] = {}
+    async def _halving(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
+        left: dict[str, KeyChange] = {}
         parts = _in_order(changes)[::-1] if self._has_spellings else [list(changes)] if changes else []
         while parts:
             part = parts.pop()
@@ -68,21 +68,21 @@ class Applier:
                     left[part[0]] = change
         return left
 
-    async def _write(self, changes: Sequence[Change]) -> list[Change]:
+    async def _write(self, changes: Sequence[KeyChange]) -> list[KeyChange]:
         for group in grouped([each for each in changes if each.deletes], _deletion):
             await self._database.delete(self._table, group)
-        absent: list[Change] = []
+        absent: list[KeyChange] = []
         for group in grouped([each for each in changes if each.row is not None], _statement):
             absent += await self._database.write(self._table, group)
         return absent
 
-    async def _exchange(self, changes: dict[str, Change]) -> dict[str, Change]:
+    async def _exchange(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
         """Apply those changes that only conflict with each other's old rows. Returns the rest."""
         cycle = {identity: change for identity, change in changes.items() if change.row is not None and change.key}
         for _ in range(ROUNDS):
             if len(cycle) < 2:
                 break
-            failed: dict[str, Change] = {}
+            failed: dict[str, KeyChange] = {}
             try:
                 async with self._database.transaction():
                     failed = await self._halving(await self._vacated(cycle))
@@ -93,8 +93,8 @@ class Applier:
                 cycle = {identity: change for identity, change in cycle.items() if failed and identity not in failed}
         return changes
 
-    async def _vacated(self, changes: dict[str, Change]) -> dict[str, Change]:
-        restored: dict[int, Change] = {}
+    async def _vacated(self, changes: dict[str, KeyChange]) -> dict[str, KeyChange]:
+        restored: dict[int, KeyChange] = {}
         for group in grouped(list(changes.values()), lambda each: (*each.key, each.is_exact)):
             for change, old in zip(group, await self._database.vacate(self._table, group), strict=True):
                 row = ({} if change.deletes else old) | (change.row or {})
@@ -108,7 +108,7 @@ class Applier:
         return {identity: restored[id(change)] for identity, change in changes.items()}
 
 
-def _in_order(changes: dict[str, Change]) -> list[list[str]]:
+def _in_order(changes: dict[str, KeyChange]) -> list[list[str]]:
     """Split changes where a key may come again, because the changes of one part are applied in any order."""
     parts: list[list[str]] = []
     seen: set[object] = set()
@@ -122,9 +122,9 @@ def _in_order(changes: dict[str, Change]) -> list[list[str]]:
     return parts
 
 
-def _deletion(change: Change) -> object:
+def _deletion(change: KeyChange) -> object:
     return tuple(change.key), change.is_exact, change.is_restricted
 
 
-def _statement(change: Change) -> object:
+def _statement(change: KeyChange) -> object:
     return tuple(change.key), tuple(change.row or ()), change.is_exact, bool(change.lacks) or change.is_obsolete

@@ -7,8 +7,18 @@ import msgspec
 
 from ...model import Columns
 from .column_types import FLOATS, INTEGER_DIGITS, JSONS, TEXTS, parse_type
-from .destination import Cells, Change, Column, Converter, Database, Origins, RoundedError, Table, TableError
-from .records import RecordError, Row, Run, Shape, key_value, listed_key, named_key, row_at, text_of
+from .destination import (
+    Cells,
+    Column,
+    Converter,
+    Database,
+    DestinationTable,
+    KeyChange,
+    Origins,
+    RoundedError,
+    TableError,
+)
+from .records import RawRow, RecordError, RecordRun, RecordShape, key_value, listed_key, named_key, row_at, text_of
 
 NEVER_OMITTED = frozenset((*INTEGER_DIGITS, *FLOATS, "boolean", "date", "uuid"))
 """Values of these types are never stored out of line. If a record lacks one, a transform has removed it."""
@@ -39,7 +49,12 @@ class Decoder:
     """Converts the records of one shape for a table. ``warn`` logs a line once."""
 
     def __init__(
-        self, database: Database, table: Table, shape: Shape, keying: Keying, warn: Callable[[str], None]
+        self,
+        database: Database,
+        table: DestinationTable,
+        shape: RecordShape,
+        keying: Keying,
+        warn: Callable[[str], None],
     ) -> None:
         self._database, self._table, self._shape, self._keying, self._warn = database, table, shape, keying, warn
         self._fields: dict[str, tuple[Column, Converter] | None] = {}
@@ -62,7 +77,7 @@ class Decoder:
             self._fields[name] = column and (column, self._database.converter(column, name, self._shape))
         return self._fields[name]
 
-    def _cells(self, row: Row) -> Cells:
+    def _cells(self, row: RawRow) -> Cells:
         cells: Cells = {}
         missing: dict[str, bytes] = {}
         for name, value in row.items():
@@ -91,13 +106,13 @@ class Decoder:
             raise NeedsColumnsError(missing)
         return cells
 
-    def _identity(self, key: Row) -> str:
+    def _identity(self, key: RawRow) -> str:
         if self._shape.dialect == "sqlite":  # where 1 and "1" are different keys
             blobs = self._shape.blobs
             return msgspec.json.encode([[value] if name in blobs else value for name, value in key.items()]).decode()
         return msgspec.json.encode([text_of(value) for value in key.values()]).decode()
 
-    def _layout(self, row: Row) -> tuple[tuple[str, ...], dict[str, str]]:
+    def _layout(self, row: RawRow) -> tuple[tuple[str, ...], dict[str, str]]:
         """Return the columns that a row with these fields is known to lack, and the field of each key column."""
         fields = tuple(row)
         if fields not in self._layouts:
@@ -118,7 +133,7 @@ class Decoder:
             self._layouts[fields] = lacks, {name: present[name] for name in self._key if name in present}
         return self._layouts[fields]
 
-    def _with_unset_fields(self, row: Row, key: bytes | None) -> Row:
+    def _with_unset_fields(self, row: RawRow, key: bytes | None) -> RawRow:
         """Return a row without those defaults of Protobuf for which the table has no place."""
         row = dict(row)
         for name in filter(row.__contains__, self._shape.unset):
@@ -140,7 +155,7 @@ class Decoder:
                 del row[name]
         return row
 
-    def upsert(self, row: Row, key: bytes | None) -> tuple[str | None, Change]:
+    def upsert(self, row: RawRow, key: bytes | None) -> tuple[str | None, KeyChange]:
         """Return the identity of a row and its change. A row whose key the database generates has no identity."""
         if self._shape.unset:
             row = self._with_unset_fields(row, key)
@@ -152,7 +167,7 @@ class Decoder:
         if self._rowid is not None and cells.get(self._rowid) is None:  # SQLite would generate it
             key_fields = {}
         shape = self._shape
-        change = Change(
+        change = KeyChange(
             {}, cells, False, lacks, shape.is_obsolete, bool(shape.types), self._is_exact, self._is_mistyped
         )
         if len(key_fields) < len(self._key):
@@ -172,20 +187,20 @@ class Decoder:
                 return None, change
         return self._identity({field: row[field] for field in key_fields.values()}), change
 
-    def tombstone(self, key: bytes | None) -> tuple[str, Change]:
+    def tombstone(self, key: bytes | None) -> tuple[str, KeyChange]:
         """Return the identity of the row that a tombstone deletes, and its change."""
         return self._deletion(self._key_row(key))
 
-    def deletion(self, texts: Sequence[str]) -> tuple[str, Change]:
+    def deletion(self, texts: Sequence[str]) -> tuple[str, KeyChange]:
         """Return the same for the texts of a row's key, in the order of the table's columns."""
         fields = zip(self._key.values(), texts, strict=True)
         return self._deletion({name: key_value(text, self._type(name)) for name, text in fields})
 
-    def _deletion(self, key: Row) -> tuple[str, Change]:
-        change = Change(self._cells(key), None, True, is_typed=bool(self._shape.types), is_exact=self._is_exact)
+    def _deletion(self, key: RawRow) -> tuple[str, KeyChange]:
+        change = KeyChange(self._cells(key), None, True, is_typed=bool(self._shape.types), is_exact=self._is_exact)
         return self._identity(key), change
 
-    def _key_row(self, key: bytes | None) -> Row:
+    def _key_row(self, key: bytes | None) -> RawRow:
         """Return the fields that a record's key has. Raises ValueError and UnknownOrderError."""
         names, order = self._keying
         fields, text = list(self._key.values()), (key or b"").decode()
@@ -217,15 +232,15 @@ class Decoder:
         return kind is None or kind.is_array or kind.name in (*TEXTS, *JSONS, "name")
 
 
-class Changes:
+class TableChanges:
     """The changes of a table by the identities of their rows. A field that a later record lacks keeps its value."""
 
-    def __init__(self, pending: dict[str, Change]) -> None:
+    def __init__(self, pending: dict[str, KeyChange]) -> None:
         self.by_row = pending
         self.origins: Origins = {}
         self._rows: dict[tuple[str, bytes | None], str] = {}  # the identity that a record's key had last
 
-    def add(self, run: Run, decoder: Decoder, *, is_empty: bool) -> None:
+    def add(self, run: RecordRun, decoder: Decoder, *, is_empty: bool) -> None:
         """Add records. ``is_empty`` says that the table has no rows. Raises RecordError and what the decoder raises."""
         records = run.records
         for index, (key, value) in enumerate(zip(records.keys, records.values, strict=True)):
@@ -254,7 +269,7 @@ class Changes:
         written = self._rows.pop((records.topic, key), None)
         earlier = self.by_row.get(written) if written and key is not None else None
         if written and earlier and earlier.key:  # the value may write the key in another way
-            identity, change = written, Change(earlier.key, None, True, is_typed=True, is_exact=earlier.is_exact)
+            identity, change = written, KeyChange(earlier.key, None, True, is_typed=True, is_exact=earlier.is_exact)
         else:
             identity, change = decoder.tombstone(key)
         self.by_row.pop(identity, None)
@@ -262,7 +277,7 @@ class Changes:
         self.origins[identity] = records, index
 
 
-def _merged(earlier: Change, later: Change) -> Change:
+def _merged(earlier: KeyChange, later: KeyChange) -> KeyChange:
     later.deletes, later.is_restricted = earlier.deletes, earlier.is_restricted
     if earlier.row is not None and later.row is not None:
         later.row = earlier.row | later.row
@@ -273,9 +288,9 @@ def _merged(earlier: Change, later: Change) -> Change:
     return later
 
 
-def grouped(changes: Sequence[Change], by: Callable[[Change], object]) -> list[list[Change]]:
+def grouped(changes: Sequence[KeyChange], by: Callable[[KeyChange], object]) -> list[list[KeyChange]]:
     """Return the changes that one statement can apply together."""
-    groups: dict[object, list[Change]] = {}
+    groups: dict[object, list[KeyChange]] = {}
     for change in changes:
         groups.setdefault(by(change), []).append(change)
     return list(groups.values())

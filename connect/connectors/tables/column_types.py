@@ -38,7 +38,7 @@ _OFFSET = re.compile(r":[0-9.]+ ?[+-][0:]*[1-9]")
 _TIME_OF_DAY = re.compile(r"[T ](?!00:00:00(?![.0-9]))[0-9]{2}:")
 
 
-class ColumnType(NamedTuple):
+class BuiltinType(NamedTuple):
     """A built-in type of PostgreSQL. ``size`` is a length or a precision."""
 
     name: str
@@ -48,7 +48,7 @@ class ColumnType(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def parse_type(text: str) -> ColumnType | None:
+def parse_type(text: str) -> BuiltinType | None:
     """Return the built-in type that ``format_type`` writes in this way, or None if there is none."""
     found = _TYPE.fullmatch(text)
     if found is None:
@@ -56,10 +56,10 @@ def parse_type(text: str) -> ColumnType | None:
     name = found[1] + (found[4] or "")
     if name not in BUILT_IN and not _INTERVAL.fullmatch(name):
         return None
-    return ColumnType(name, int(found[2]) if found[2] else None, int(found[3] or 0), bool(found[5]))
+    return BuiltinType(name, int(found[2]) if found[2] else None, int(found[3] or 0), bool(found[5]))
 
 
-def holds(wide: ColumnType, narrow: ColumnType) -> bool:
+def holds(wide: BuiltinType, narrow: BuiltinType) -> bool:
     """Whether a column of the first type stores every value of the second without a loss."""
     if wide.name in TEXTS[1:] and wide.size is None and not wide.is_array:
         return True
@@ -79,7 +79,7 @@ def holds(wide: ColumnType, narrow: ColumnType) -> bool:
     return narrow.name == "date" and wide.name in (TIMESTAMP, TIMESTAMPTZ)
 
 
-def _holds_number(wide: ColumnType, narrow: ColumnType) -> bool:
+def _holds_number(wide: BuiltinType, narrow: BuiltinType) -> bool:
     digits = INTEGER_DIGITS.get(narrow.name)
     if wide.name in INTEGER_DIGITS:
         return digits is not None and digits <= INTEGER_DIGITS[wide.name]
@@ -109,12 +109,12 @@ def widened(present: str, wanted: str) -> str | None:
     return "text[]" if old.is_array and new.is_array else "text"
 
 
-def can_round(column: ColumnType) -> bool:
+def can_round(column: BuiltinType) -> bool:
     """Whether PostgreSQL rounds or cuts some values for such a column, instead of refusing them."""
     return column.size is not None or column.name in (*FLOATS, *WITHOUT_ZONE, "date")
 
 
-def is_rounded(text: str, column: ColumnType) -> bool:
+def is_rounded(text: str, column: BuiltinType) -> bool:
     """Whether PostgreSQL would round or cut this value, or an element of this array."""
     if column.is_array:
         element = column._replace(is_array=False)

@@ -10,7 +10,7 @@ import msgspec
 from ottla.client import OttlaError
 
 from ...model import Columns, DestinationError
-from .records import Run, Shape
+from .records import RecordRun, RecordShape
 
 Cell = bytes | str | int | float | None
 """A value in the form in which a database gets it."""
@@ -41,7 +41,7 @@ class RoundedError(Exception):
         self.cell = cell
 
 
-class Name(NamedTuple):
+class TableName(NamedTuple):
     """The name of a table. SQLite has no schemas."""
 
     schema: str
@@ -67,10 +67,10 @@ class Column(NamedTuple):
 
 
 @dataclass(slots=True)
-class Table:
+class DestinationTable:
     """A table of the destination. ``id`` changes if it is dropped and created again."""
 
-    name: Name
+    name: TableName
     id: int
     columns: dict[str, Column]
     primary_key: tuple[str, ...]
@@ -100,7 +100,7 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-class Change(msgspec.Struct, omit_defaults=True):
+class KeyChange(msgspec.Struct, omit_defaults=True):
     """The effect of all records of one key: the row is deleted if ``deletes``, and then ``row`` is written."""
 
     key: Cells
@@ -133,10 +133,10 @@ class Database(Protocol):
     async def own_table(self, name: str, definition: str = "") -> int | None:
         """Return the object id of one of the sink's own tables, or None. With a definition it is created if needed."""
 
-    async def lock(self, name: Name, *, is_exclusive: bool) -> None:
+    async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
         """Take a lock that all sinks of a table respect, until the transaction ends."""
 
-    async def describe(self, name: Name) -> Table | None:
+    async def describe(self, name: TableName) -> DestinationTable | None:
         """Return the present definition of a table."""
 
     def column_type(self, declared: str, dialect: str) -> str | None:
@@ -145,52 +145,54 @@ class Database(Protocol):
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
         """Return the type for a field without a declared type that has this JSON value."""
 
-    def changed_type(self, table: Table, column: Column, declared: str, dialect: str) -> str | None:
+    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
         """Return the type that a column needs for a source's column, or None if it can stay."""
 
     def key_type(self, column: Column) -> str:
         """Return the type of PostgreSQL that a column corresponds to."""
 
-    def converter(self, column: Column, name: str, shape: Shape) -> Converter:
+    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
         """Return the function that converts the values of a field. It raises RoundedError and ValueError."""
 
-    async def create(self, name: Name, types: dict[str, str], key: Sequence[str]) -> None:
+    async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
         """Create a table."""
 
-    async def add_column(self, table: Table, name: str, kind: str) -> None:
+    async def add_column(self, table: DestinationTable, name: str, kind: str) -> None:
         """Add a column that may be NULL."""
 
-    async def set_type(self, table: Table, name: str, kind: str) -> None:
+    async def set_type(self, table: DestinationTable, name: str, kind: str) -> None:
         """Change the type of a column."""
 
-    async def allow_null(self, table: Table, name: str) -> None:
+    async def allow_null(self, table: DestinationTable, name: str) -> None:
         """Drop the NOT NULL constraint of a column."""
 
-    async def set_primary_key(self, table: Table, key: Sequence[str]) -> None:
+    async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
         """Replace the primary key of an empty table."""
 
-    async def rename_column(self, table: Table, old: str, new: str) -> None:
+    async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
         """Rename a column."""
 
-    async def is_empty(self, table: Table) -> bool:
+    async def is_empty(self, table: DestinationTable) -> bool:
         """Whether a table has no rows."""
 
-    async def delete_all(self, table: Table) -> None:
+    async def delete_all(self, table: DestinationTable) -> None:
         """Delete all rows. Raises ConflictError if other tables refer to some, whatever their ON DELETE says."""
 
-    async def keys(self, table: Table, names: Sequence[str]) -> list[Sequence[str]]:
+    async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
         """Return these columns of all rows, as the texts that keys have."""
 
-    async def delete(self, table: Table, changes: Sequence[Change]) -> None:
+    async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
         """Delete the rows of changes whose keys have the same columns."""
 
-    async def write(self, table: Table, changes: Sequence[Change]) -> list[Change]:
+    async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
         """Update or insert rows with the same columns. Returns the changes that lack columns and have found no row."""
 
-    async def vacate(self, table: Table, changes: Sequence[Change]) -> list[Cells]:
+    async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
         """Free the unique values of rows. Returns for each change the cells that restore its row."""
 
-    async def copy(self, table: Table, runs: Sequence[Run], delete: Callable[[list[bytes]], list[Change]]) -> bool:
+    async def copy(
+        self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]
+    ) -> bool:
         """Write records of one shape by the fast path. Returns False, and has written nothing, if that fails.
 
         ``delete`` returns the changes for the keys of tombstones.

@@ -25,12 +25,12 @@ from ...table_headers import (
 from ..debezium import TYPES, UNAVAILABLE, Decimals, row_record
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
-Row = dict[str, msgspec.Raw]
-decode_row = msgspec.json.Decoder(Row).decode
+RawRow = dict[str, msgspec.Raw]
+decode_row = msgspec.json.Decoder(RawRow).decode
 _HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES, QUOTED))
 
 
-class Shape(NamedTuple):
+class RecordShape(NamedTuple):
     """The headers of a record. See table_headers.py."""
 
     key: tuple[str, ...] = ()
@@ -69,10 +69,10 @@ class Shape(NamedTuple):
         return self.table.dialect if self.table else ""
 
 
-class Run(NamedTuple):
+class RecordRun(NamedTuple):
     """Successive records of a partition that have the same shape."""
 
-    shape: Shape
+    shape: RecordShape
     records: Columns
 
     @property
@@ -89,7 +89,7 @@ class RecordError(Exception):
         self.place = records.topic, records.partition, records.offsets[index]
 
 
-def runs_of(records: Columns) -> Iterator[Run]:
+def runs_of(records: Columns) -> Iterator[RecordRun]:
     """Split the records of a partition where their shape changes. Raises RecordError."""
     begin = 0
     is_uniform = records.headers.count(records.headers[0]) == len(records.headers)
@@ -99,7 +99,7 @@ def runs_of(records: Columns) -> Iterator[Run]:
             shape = _shape(headers)
         except (msgspec.MsgspecError, ValueError) as error:
             raise RecordError(records, begin, f"a header that describes its table is invalid: {error}") from None
-        yield Run(shape, records if is_uniform else records.part(slice(begin, end)))
+        yield RecordRun(shape, records if is_uniform else records.part(slice(begin, end)))
         begin = end
 
 
@@ -108,7 +108,7 @@ def _relevant(headers: Headers) -> Headers:
 
 
 @lru_cache(maxsize=1024)
-def _shape(headers: Headers) -> Shape:
+def _shape(headers: Headers) -> RecordShape:
     found = {name: value or b"" for name, value in headers}
     key, nulls, blobs = (parse_names(found[name]) if name in found else () for name in (KEY, NULLS, BLOBS))
     table = parse_table(found[TABLE]) if TABLE in found else None
@@ -120,7 +120,7 @@ def _shape(headers: Headers) -> Shape:
         raise ValueError("a name has the character NUL")
     unset, unavailable = (parse_names(found.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
     types = tuple(msgspec.json.decode(found.get(TYPES, b"{}"), type=dict[str, str]).items())
-    return Shape(
+    return RecordShape(
         key,
         table,
         nulls,
@@ -135,7 +135,7 @@ def _shape(headers: Headers) -> Shape:
     )
 
 
-def unwrapped(run: Run, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[Run]:
+def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[RecordRun]:
     """Return change events of Debezium as rows. ``types`` are those of the destination. Raises RecordError."""
     rows = []
     for index, record in enumerate(Batch.of([run.records])):
@@ -144,10 +144,10 @@ def unwrapped(run: Run, types: Mapping[str, str], dialect: str, decimals: Decima
         except Bad as error:
             raise RecordError(run.records, index, str(error)) from None
     for shape, records in runs_of(Batch(rows).columns[0]):
-        yield Run(shape._replace(has_named_key=True), records)
+        yield RecordRun(shape._replace(has_named_key=True), records)
 
 
-def is_envelope(run: Run) -> bool:
+def is_envelope(run: RecordRun) -> bool:
     """Whether the first value of a run is a change event of Debezium, and not a row with such columns."""
     try:
         row = decode_row(next(filter(None, run.records.values), b"{}"))
@@ -160,7 +160,7 @@ def is_envelope(run: Run) -> bool:
     return has_fields and bytes(row["source"])[:1] == b"{" and not is_declared
 
 
-def row_at(records: Columns, index: int) -> Row:
+def row_at(records: Columns, index: int) -> RawRow:
     """Return the fields of a record that has a value. Raises RecordError."""
     try:
         return decode_row(records.values[index] or b"")
@@ -200,7 +200,7 @@ def spelling(part: object) -> object:
     return text.replace("-", "") if len(text) > 32 else text.lstrip("+0")
 
 
-def named_key(key: bytes | None) -> Row:
+def named_key(key: bytes | None) -> RawRow:
     """Return the fields of a key that is a JSON object. Other keys have none."""
     if key and key[:1] == b"{":
         with suppress(msgspec.MsgspecError, UnicodeError):
@@ -217,7 +217,7 @@ def listed_key(key: bytes | None, count: int) -> list[str] | None:
         return None
 
 
-def key_order(names: Sequence[str], samples: Iterable[tuple[list[str], Row]], numbers: set[str]) -> list[str] | None:
+def key_order(names: Sequence[str], samples: Iterable[tuple[list[str], RawRow]], numbers: set[str]) -> list[str] | None:
     """Return the order in which keys without names list these columns, or None if the samples allow several.
 
     A sample is a key with the record's value, which is empty for a tombstone. ``numbers`` are the numeric columns.

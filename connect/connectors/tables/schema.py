@@ -2,17 +2,19 @@
 
 from collections.abc import Callable, Mapping, Sequence
 
-from .destination import Database, Name, Table, TableError
-from .records import RecordError, Run, named_key, row_at
+from .destination import Database, DestinationTable, TableError, TableName
+from .records import RecordError, RecordRun, named_key, row_at
 from .state import Facts
 
 ADD_COLUMNS = "or set add_columns = true."
 
 
-class Schema:
+class TableDefinition:
     """The definition of one table during a transaction. ``altering`` is called before each change, with a log line."""
 
-    def __init__(self, database: Database, table: Table, *, may_alter: bool, altering: Callable[[str], None]) -> None:
+    def __init__(
+        self, database: Database, table: DestinationTable, *, may_alter: bool, altering: Callable[[str], None]
+    ) -> None:
         self._database, self._may_alter, self._altering = database, may_alter, altering
         self.table = table
 
@@ -21,7 +23,7 @@ class Schema:
         assert table is not None
         self.table = table
 
-    async def follow(self, run: Run, facts: Facts, *, follows_key: bool, is_new: bool) -> None:
+    async def follow(self, run: RecordRun, facts: Facts, *, follows_key: bool, is_new: bool) -> None:
         """Prepare the table for the records of a run. ``is_new`` says that a generation begins. Raises TableError."""
         shape, topic = run.shape, run.records.topic
         before = facts.key(topic)
@@ -45,13 +47,13 @@ class Schema:
         if shape.key:
             facts.put_key(topic, shape.key)
 
-    def _renamed(self, run: Run, before: Sequence[str]) -> list[tuple[str, str]]:
+    def _renamed(self, run: RecordRun, before: Sequence[str]) -> list[tuple[str, str]]:
         """Return the old and new names of key columns, if renaming them is all that the key needs."""
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
         is_renamed = all(old not in run.shape.types and self.table.column(new) is None for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []
 
-    async def _rename_key(self, run: Run, before: Sequence[str]) -> None:
+    async def _rename_key(self, run: RecordRun, before: Sequence[str]) -> None:
         """Follow a key column that was renamed. Any other new key needs an empty table."""
         names, renamed = run.shape.key, self._renamed(run, before)
         if not self._may_alter or not renamed:
@@ -64,7 +66,7 @@ class Schema:
             await self._database.rename_column(self.table, old, new)
         await self._reload()
 
-    async def _follow_types(self, run: Run) -> None:
+    async def _follow_types(self, run: RecordRun) -> None:
         for name, declared in run.shape.types.items():
             column = self.table.column(name)
             if column is None:
@@ -81,7 +83,7 @@ class Schema:
         await self._database.add_column(self.table, name, kind)
         await self._reload()
 
-    async def add_fields(self, run: Run, values: Mapping[str, bytes]) -> None:
+    async def add_fields(self, run: RecordRun, values: Mapping[str, bytes]) -> None:
         """Add columns for fields with these JSON values. Raises TableError if that is not allowed."""
         if not self._may_alter:
             names = ", ".join(f"{name} {run.shape.types.get(name, '')}".strip() for name in values)
@@ -102,7 +104,7 @@ class Schema:
         await self._reload()
 
 
-def declared_type(database: Database, run: Run, name: str) -> str:
+def declared_type(database: Database, run: RecordRun, name: str) -> str:
     """Return the type for a column that a header declares. Raises RecordError if it is no type."""
     kind = database.column_type(run.shape.types[name], run.shape.dialect)
     if kind is None:
@@ -110,13 +112,13 @@ def declared_type(database: Database, run: Run, name: str) -> str:
     return kind
 
 
-def _inferred_type(database: Database, run: Run, name: str, value: bytes, *, is_key: bool) -> str:
+def _inferred_type(database: Database, run: RecordRun, name: str, value: bytes, *, is_key: bool) -> str:
     """Return the type for a field that ``ottla.table`` does not declare."""
     kind = run.shape.schema_type(name)
     return (kind and database.column_type(kind, "postgresql")) or database.inferred_type(value, is_key=is_key)
 
 
-def _check_name(run: Run, name: str) -> None:
+def _check_name(run: RecordRun, name: str) -> None:
     if not name or "\0" in name:
         records = run.records
         index = next(n for n, value in enumerate(records.values) if value is not None and name in row_at(records, n))
@@ -124,7 +126,7 @@ def _check_name(run: Run, name: str) -> None:
 
 
 def definition(
-    database: Database, name: Name, runs: Sequence[Run], key_columns: Sequence[str]
+    database: Database, name: TableName, runs: Sequence[RecordRun], key_columns: Sequence[str]
 ) -> tuple[dict[str, str], Sequence[str]] | None:
     """Return the columns and the primary key of a new table, or None if the records do not show its columns."""
     typed = [run for run in runs if run.shape.types and not run.has_only_keys]

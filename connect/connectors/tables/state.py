@@ -19,9 +19,11 @@ from typing import Any
 
 import msgspec
 
-from ...model import Columns, TopicPartition
-from .destination import Change, Database, Name, TableError
-from .records import Run
+from ottla.client.records import TopicPartitionKey
+
+from ...model import Columns
+from .destination import Database, KeyChange, TableError, TableName
+from .records import RecordRun
 
 OFFSETS, PENDING = "ottla_connect_offsets", "ottla_connect_pending"
 OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIMARY KEY (sink, topic, number)"
@@ -53,12 +55,12 @@ def _listed(*parts: str) -> str:
 class Facts:
     """The facts about one table."""
 
-    name: Name
+    name: TableName
     known: dict[tuple[int, tuple[str, ...]], int] = field(default_factory=dict)
     changed: set[tuple[int, tuple[str, ...]]] = field(default_factory=set)
 
     @classmethod
-    async def load(cls, database: Database, name: Name) -> "Facts":
+    async def load(cls, database: Database, name: TableName) -> "Facts":
         """Read them."""
         rows = await database.query(f"SELECT number, topic, next FROM {OFFSETS} WHERE sink = ?", _listed(*name))
         return cls(name, {(kind, tuple(msgspec.json.decode(about))): value for kind, about, value in rows})
@@ -94,9 +96,9 @@ class Facts:
             self.put(Fact.KEY, (topic, *names), max(self.all(Fact.KEY).values(), default=0) + 1)
 
 
-def advance_generations(facts: Facts, runs: Sequence[Run]) -> list[Run]:
+def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordRun]:
     """Note the highest generation of each origin. Returns a run for each origin whose earlier rows are replaced."""
-    replacing: dict[tuple[str, ...], Run] = {}
+    replacing: dict[tuple[str, ...], RecordRun] = {}
     headed = [(run.shape.table, run) for run in runs if run.shape.table is not None]
     for header, run in sorted(headed, key=lambda each: (each[0].generation, each[1].records.timestamps_ms[0])):
         origin = header.source, header.schema, header.table
@@ -110,7 +112,7 @@ def advance_generations(facts: Facts, runs: Sequence[Run]) -> list[Run]:
     return list(replacing.values())
 
 
-def current(facts: Facts, run: Run) -> Run | None:
+def current(facts: Facts, run: RecordRun) -> RecordRun | None:
     """Return the records of a run that no later generation has superseded."""
     header, records = run.shape.table, run.records
     if header is not None:
@@ -121,10 +123,10 @@ def current(facts: Facts, run: Run) -> Run | None:
         return run
     later = [index for index, time_ms in enumerate(records.timestamps_ms) if time_ms > truncated_ms]
     lists: list[list[Any]] = [[column[index] for index in later] for column in records[2:]]
-    return Run(run.shape, Columns(records.topic, records.partition, *lists)) if later else None
+    return RecordRun(run.shape, Columns(records.topic, records.partition, *lists)) if later else None
 
 
-class Positions:
+class StoredOffsets:
     """The offsets of one sink."""
 
     def __init__(self, connector: str, setting: str) -> None:
@@ -153,7 +155,7 @@ class Positions:
         """Let all partitions of a topic start from their beginning."""
         await database.query(f"UPDATE {OFFSETS} SET next = 0 WHERE sink = ? AND topic = ?", self._sink(topic_id), topic)
 
-    async def store(self, database: Database, ends: Mapping[TopicPartition, int], ids: Mapping[str, str]) -> None:
+    async def store(self, database: Database, ends: Mapping[TopicPartitionKey, int], ids: Mapping[str, str]) -> None:
         """Store how far each partition is written. Raises TableError if something else has moved a position."""
         for topic in sorted({topic for topic, _ in ends}):
             topic_id = ids.get(topic, "")
@@ -168,11 +170,11 @@ class Positions:
                 if not await database.query(statement, self._sink(topic_id), topic, partition, end):
                     raise TableError(f"another process has written {topic}-{partition} up to {end} already.")
 
-    async def tables(self, database: Database, topic: str) -> list[Name]:
+    async def tables(self, database: Database, topic: str) -> list[TableName]:
         """Return the tables to which this sink has written records of a topic."""
         select = f"SELECT sink FROM {OFFSETS} WHERE number = ? AND topic = ?"
         rows = await database.query(select, int(Fact.TABLE_ID), _listed(topic, *self.owner))
-        return sorted(Name(*msgspec.json.decode(name)) for (name,) in rows)
+        return sorted(TableName(*msgspec.json.decode(name)) for (name,) in rows)
 
     async def released_topics(self, database: Database) -> set[str]:
         """Return the topics whose positions an earlier release has stored for this table, and that nobody adopted."""
@@ -181,7 +183,7 @@ class Positions:
         }
 
 
-class Pending:
+class PendingChanges:
     """The changes of one table that wait for a later record, by the identities of their rows."""
 
     def __init__(self, database: Database, facts: Facts) -> None:
@@ -189,15 +191,15 @@ class Pending:
         self._destination = str(facts.name)
         self._stored: dict[str, str] = {}
 
-    async def load(self) -> dict[str, Change]:
+    async def load(self) -> dict[str, KeyChange]:
         """Read them."""
         if self._facts.get(Fact.PENDING):
             select = f"SELECT id, change FROM {PENDING} WHERE destination = ? ORDER BY id"
             self._stored = dict(await self._database.query(select, self._destination))
         found = (msgspec.msgpack.decode(base64.b64decode(text)) for text in self._stored.values())
-        return {identity: Change(**fields | {"lacks": tuple(fields.get("lacks", ()))}) for identity, fields in found}
+        return {identity: KeyChange(**fields | {"lacks": tuple(fields.get("lacks", ()))}) for identity, fields in found}
 
-    async def store(self, changes: Mapping[str, Change]) -> None:
+    async def store(self, changes: Mapping[str, KeyChange]) -> None:
         """Replace those that were loaded. Raises TableError if there are too many."""
         rows = {
             hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(): (
@@ -227,10 +229,10 @@ class Pending:
             self._facts.put(Fact.PENDING, (), len(rows))
 
 
-async def tables_with_pending(database: Database) -> list[Name]:
+async def tables_with_pending(database: Database) -> list[TableName]:
     """Return the tables that have pending changes."""
     rows = await database.query(f"SELECT sink FROM {OFFSETS} WHERE number = ? AND next > 0", int(Fact.PENDING))
-    return [Name(*msgspec.json.decode(name)) for (name,) in rows]
+    return [TableName(*msgspec.json.decode(name)) for (name,) in rows]
 
 
 def _pieces(items: list[str]) -> Iterable[list[str]]:

@@ -22,25 +22,37 @@ from typing import Literal, cast
 import msgspec
 
 from ottla.client import ConfigError
+from ottla.client.records import TopicPartitionKey
 
 from ...connector import Sink
-from ...model import Bad, Batch, Record, TopicPartition
+from ...model import Bad, Batch, Record
 from ...table_headers import KEY
 from ..rows import described
 from .applying import Applier, ChangeError
-from .changes import Changes, Decoder, Keying, NeedsColumnsError, UnknownOrderError
+from .changes import Decoder, Keying, NeedsColumnsError, TableChanges, UnknownOrderError
 from .column_types import NUMBERS, parse_type
-from .destination import Change, ConflictError, Database, Name, Table, TableError, folded
-from .records import RecordError, Row, Run, Shape, is_envelope, key_order, listed_key, row_at, runs_of, unwrapped
-from .schema import ADD_COLUMNS, Schema, definition
+from .destination import ConflictError, Database, DestinationTable, KeyChange, TableError, TableName, folded
+from .records import (
+    RawRow,
+    RecordError,
+    RecordRun,
+    RecordShape,
+    is_envelope,
+    key_order,
+    listed_key,
+    row_at,
+    runs_of,
+    unwrapped,
+)
+from .schema import ADD_COLUMNS, TableDefinition, definition
 from .state import (
     OFFSETS,
     OFFSETS_COLUMNS,
     PENDING,
     Fact,
     Facts,
-    Pending,
-    Positions,
+    PendingChanges,
+    StoredOffsets,
     advance_generations,
     current,
     tables_with_pending,
@@ -95,16 +107,16 @@ class _NeedsLockError(Exception):
     """The transaction needs the exclusive lock of its tables."""
 
 
-class Writer:
+class DatabaseWriter:
     """Writes the batches of a sink. ``template`` is its setting ``table``. ``skipped`` counts records by the reason."""
 
-    def __init__(self, sink: TableSink, template: Name, *, ignores_case: bool = False) -> None:
+    def __init__(self, sink: TableSink, template: TableName, *, ignores_case: bool = False) -> None:
         if unknown := re.search(r"\{\w+\}", PLACEHOLDER.sub("", str(template))):
             raise ConfigError(f"table has {unknown[0]}.", hint="The placeholders are {topic}, {schema} and {table}.")
         self.sink, self._template, self._ignores_case = sink, template, ignores_case
-        self.positions = Positions(sink.connector_name, sink.table)
+        self.positions = StoredOffsets(sink.connector_name, sink.table)
         self.skipped: Counter[str] = Counter()
-        self.pending: dict[Name, int] = {}  # the number of pending changes
+        self.pending: dict[TableName, int] = {}  # the number of pending changes
         self._reported_s: dict[object, float] = {}
 
     async def open(self, database: Database) -> None:
@@ -119,11 +131,11 @@ class Writer:
                 if any(about[1:] == self.positions.owner for about in (await self.facts(name)).all(Fact.TABLE_ID)):
                     self.pending[name] = 1
 
-    async def facts(self, name: Name) -> Facts:
+    async def facts(self, name: TableName) -> Facts:
         """Read the facts about a table."""
         return await Facts.load(self.database, self._canonical(name))
 
-    async def describe(self, name: Name) -> Table | None:
+    async def describe(self, name: TableName) -> DestinationTable | None:
         """Return the definition of a table, and warn if it can lose rows."""
         table = await self.database.describe(name)
         if table is not None and table.is_unlogged:
@@ -133,19 +145,19 @@ class Writer:
             )
         return table
 
-    def _canonical(self, name: Name) -> Name:
-        return Name(name.schema, folded(name.table)) if self._ignores_case else name
+    def _canonical(self, name: TableName) -> TableName:
+        return TableName(name.schema, folded(name.table)) if self._ignores_case else name
 
-    def is_replaced(self, facts: Facts, topic: str, table: Table | None) -> bool:
+    def is_replaced(self, facts: Facts, topic: str, table: DestinationTable | None) -> bool:
         """Whether the table to which records of a topic were written has been dropped since."""
         about = topic, *self.positions.owner
         known = facts.get(Fact.TABLE_ID, *about)
         is_restored = table is not None and facts.get(Fact.OFFSETS_ID, *about) != self.offsets_id
         return bool(known) and known != (table and table.id) and not is_restored
 
-    async def offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+    async def offsets(self, partitions: Iterable[TopicPartitionKey]) -> dict[TopicPartitionKey, int]:
         """See Sink.offsets. A topic starts from its beginning if one of its tables was dropped."""
-        wanted, found = set(partitions), dict[TopicPartition, int]()
+        wanted, found = set(partitions), dict[TopicPartitionKey, int]()
         for topic in sorted({topic for topic, _ in wanted}):
             topic_id = self.sink.topic_ids.get(topic, "")
             async with self.database.transaction():
@@ -156,7 +168,7 @@ class Writer:
                         self.warn(f"{name} was dropped, so {topic} is written again from its beginning")
                         await self.positions.rewind(self.database, topic, topic_id)
                         facts.put(Fact.TABLE_ID, (topic, *self.positions.owner), 0)
-                        pending = Pending(self.database, facts)
+                        pending = PendingChanges(self.database, facts)
                         await pending.load()
                         await pending.store({})
                         await facts.store(self.database)
@@ -172,7 +184,7 @@ class Writer:
     async def write(self, batch: Batch) -> None:
         """See Sink.write."""
         try:
-            tables: dict[Name, list[Run]] = {}
+            tables: dict[TableName, list[RecordRun]] = {}
             for records in batch.columns:
                 for run in runs_of(records):
                     tables.setdefault(self._name(run), []).append(run)
@@ -192,7 +204,7 @@ class Writer:
             await self._commit({name: []}, {}, {})
 
     async def _commit(
-        self, tables: Mapping[Name, list[Run]], ends: Mapping[TopicPartition, int], routes: Routes
+        self, tables: Mapping[TableName, list[RecordRun]], ends: Mapping[TopicPartitionKey, int], routes: Routes
     ) -> None:
         is_exclusive = any(self._canonical(name) in self.pending for name in tables)
         while True:
@@ -210,11 +222,11 @@ class Writer:
         for each in writes:
             self._report(each)
 
-    def _name(self, run: Run) -> Name:
+    def _name(self, run: RecordRun) -> TableName:
         header = run.shape.table
         values = {"topic": run.records.topic} | ({"schema": header.schema, "table": header.table} if header else {})
         try:
-            name = Name(*(PLACEHOLDER.sub(lambda found: values[found[1]], part) for part in self._template))
+            name = TableName(*(PLACEHOLDER.sub(lambda found: values[found[1]], part) for part in self._template))
         except KeyError as error:
             raise TableError(
                 f"records of {run.records.topic} have no header ottla.table, which {{{error.args[0]}}} needs.",
@@ -250,7 +262,7 @@ class Writer:
             log.info("%s has applied all pending changes of %s", self.sink.connector_name or "the sink", done.name)
 
 
-def no_table(name: Name) -> TableError:
+def no_table(name: TableName) -> TableError:
     """Return the error for a table that does not exist."""
     hint = "Create it, or set create = true."
     return TableError(f"there is no table {name.table if name.schema == 'public' else name}.", hint=hint)
@@ -259,14 +271,14 @@ def no_table(name: Name) -> TableError:
 class _TableWrite:
     """The work of one transaction on one table."""
 
-    def __init__(self, writer: Writer, name: Name, is_exclusive: bool, routes: Routes) -> None:
+    def __init__(self, writer: DatabaseWriter, name: TableName, is_exclusive: bool, routes: Routes) -> None:
         self._writer, self._database, self._sink = writer, writer.database, writer.sink
         self._is_exclusive, self._routes = is_exclusive, routes
         self._is_new = False  # whether a generation begins
         self.name = name
         self.lines: list[str] = []
         self.skipped: Counter[str] = Counter()
-        self.left: dict[str, Change] = {}
+        self.left: dict[str, KeyChange] = {}
 
     def _exclusively(self, line: str = "") -> None:
         if not self._is_exclusive:
@@ -274,14 +286,14 @@ class _TableWrite:
         if line:
             self.lines.append(line)
 
-    def _topics(self, *runs: Run) -> set[str]:
+    def _topics(self, *runs: RecordRun) -> set[str]:
         """Return the topics from which records were read. Positions have these names, also behind a router."""
         if not self._routes:
             return {run.records.topic for run in runs}
         places = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
         return {topic for place in places for topic in self._routes[place]}
 
-    async def run(self, runs: list[Run]) -> None:
+    async def run(self, runs: list[RecordRun]) -> None:
         """Write records, and the pending changes."""
         self._facts = facts = await self._writer.facts(self.name)
         table = await self._writer.describe(self.name)
@@ -291,8 +303,10 @@ class _TableWrite:
             advance_generations(facts, runs)
             await self._store_facts()
             return
-        self._schema = Schema(self._database, table, may_alter=self._sink.add_columns, altering=self._exclusively)
-        pending = Pending(self._database, facts)
+        self._schema = TableDefinition(
+            self._database, table, may_alter=self._sink.add_columns, altering=self._exclusively
+        )
+        pending = PendingChanges(self._database, facts)
         if facts.get(Fact.PENDING):
             self._exclusively()
         self.left = await pending.load()
@@ -300,7 +314,7 @@ class _TableWrite:
         for _, same_key in groupby(runs, lambda run: run.shape.key):
             await self._write([self._with_known_key(run) for run in same_key])
         if self.left and not runs:
-            await self._apply(Changes(self.left))
+            await self._apply(TableChanges(self.left))
         if self.left:
             self._exclusively()
         await pending.store(self.left)
@@ -311,7 +325,7 @@ class _TableWrite:
             self._exclusively()
             await self._facts.store(self._database)
 
-    def _with_known_key(self, run: Run) -> Run:
+    def _with_known_key(self, run: RecordRun) -> RecordRun:
         """Give transformed tombstones the key columns of earlier rows, since they do not show a function's renames."""
         shape, table = run.shape, self._schema.table
         if shape.table is None or not run.has_only_keys or all(map(table.column, shape.key)):
@@ -321,9 +335,11 @@ class _TableWrite:
             return run
         pairs = () if shape.is_truncate else zip(shape.key, known, strict=True)
         types = {new: shape.types[old] for old, new in pairs if old in shape.types}
-        return Run(shape._replace(key=known, table=msgspec.structs.replace(shape.table, columns=types)), run.records)
+        return RecordRun(
+            shape._replace(key=known, table=msgspec.structs.replace(shape.table, columns=types)), run.records
+        )
 
-    def _rows(self, runs: list[Run], table: Table | None) -> list[Run]:
+    def _rows(self, runs: list[RecordRun], table: DestinationTable | None) -> list[RecordRun]:
         """Return the records in the row format."""
         if self._sink.format == "debezium":
             types = {name: column.type for name, column in table.columns.items()} if table else {}
@@ -335,7 +351,7 @@ class _TableWrite:
                 raise TableError(f"the records of {run.records.topic} are change events of Debezium.", hint=hint)
         return runs
 
-    async def _table(self, runs: Sequence[Run], table: Table | None) -> Table | None:
+    async def _table(self, runs: Sequence[RecordRun], table: DestinationTable | None) -> DestinationTable | None:
         """Return the table, which is created if needed. None if there is none, and nothing to write."""
         for topic in self._topics(*runs):
             if self._writer.is_replaced(self._facts, topic, table):
@@ -353,7 +369,7 @@ class _TableWrite:
             raise TableError(f"SQLite takes {self.name} for the table {table.name}.", hint="Use a sink for each.")
         return table
 
-    async def _current(self, runs: list[Run]) -> list[Run]:
+    async def _current(self, runs: list[RecordRun]) -> list[RecordRun]:
         """Begin new generations, and return the records that are still to be written."""
         facts, table = self._facts, self._schema.table
         earlier = {about[0] for about in facts.all(Fact.TABLE_ID)}
@@ -365,7 +381,7 @@ class _TableWrite:
                 facts.put(Fact.ORIGIN, (*run.shape.origin, topic), 1)
         for run in advance_generations(facts, runs):
             await self._truncate(run, earlier)
-        kept: list[Run] = []
+        kept: list[RecordRun] = []
         for run in runs:
             if run.shape.is_truncate and run.shape.table is None:
                 raise RecordError(run.records, 0, "it announces a TRUNCATE, and has no header ottla.table")
@@ -376,7 +392,7 @@ class _TableWrite:
                 kept.append(rest)
         return kept
 
-    async def _truncate(self, run: Run, earlier: set[str]) -> None:
+    async def _truncate(self, run: RecordRun, earlier: set[str]) -> None:
         """Delete all rows. ``earlier`` are the topics of previous batches."""
         topic, table = run.records.topic, self._schema.table
         self._exclusively()
@@ -404,12 +420,12 @@ class _TableWrite:
                 await self._database.delete_all(table)
         except ConflictError:  # other tables still refer to some rows
             names = [name for name in table.columns if name in (table.primary_key or run.shape.key)]
-            decoder = self._decoder(Run(Shape(), run.records), Keying(tuple(names), tuple(names)))
+            decoder = self._decoder(RecordRun(RecordShape(), run.records), Keying(tuple(names), tuple(names)))
             self.left = dict(map(decoder.deletion, await self._database.keys(table, names)))
             for change in self.left.values():
                 change.is_restricted = True
 
-    async def _write(self, runs: list[Run]) -> None:
+    async def _write(self, runs: list[RecordRun]) -> None:
         """Write records whose keys have the same columns."""
         followed = None
         for run in runs:
@@ -423,7 +439,7 @@ class _TableWrite:
         if runs and await self._copy(runs, keyings):
             return
         is_empty = not all(keying.order for keying in keyings.values()) and await self._is_empty()
-        changes = Changes(self.left)
+        changes = TableChanges(self.left)
         for run in runs:
             await self._decode(run, keyings[run.records.topic], changes, is_empty)
         await self._apply(changes, has_spellings=any(run.shape.table is None for run in runs))
@@ -431,7 +447,7 @@ class _TableWrite:
     async def _is_empty(self) -> bool:
         return await self._database.is_empty(self._schema.table)
 
-    def _keying(self, topic: str, runs: Sequence[Run]) -> Keying:
+    def _keying(self, topic: str, runs: Sequence[RecordRun]) -> Keying:
         """Return how the records of a topic name their rows. Raises TableError."""
         table, given, order = self._schema.table, tuple(self._sink.key_columns), runs[0].shape.key
         names = given or order or table.primary_key
@@ -454,12 +470,12 @@ class _TableWrite:
             self._facts.put_key(topic, learned)
         return Keying(names, tuple(learned or ()))
 
-    def _decoder(self, run: Run, keying: Keying) -> Decoder:
+    def _decoder(self, run: RecordRun, keying: Keying) -> Decoder:
         decoder = Decoder(self._database, self._schema.table, run.shape, keying, self._writer.warn)
         decoder.adds_columns, decoder.is_transformed = self._sink.add_columns, bool(self._routes)
         return decoder
 
-    async def _copy(self, runs: Sequence[Run], keyings: Mapping[str, Keying]) -> bool:
+    async def _copy(self, runs: Sequence[RecordRun], keyings: Mapping[str, Keying]) -> bool:
         """Try the fast path."""
         keying, table = keyings[runs[0].records.topic], self._schema.table
         is_uniform = len(keyings) == 1 and all(run.shape == runs[0].shape for run in runs)
@@ -471,12 +487,12 @@ class _TableWrite:
         except (ValueError, UnknownOrderError):  # which the general path explains
             return False
 
-    async def _decode(self, run: Run, keying: Keying, changes: Changes, is_empty: bool) -> None:
+    async def _decode(self, run: RecordRun, keying: Keying, changes: TableChanges, is_empty: bool) -> None:
         while True:
             try:
                 return changes.add(run, self._decoder(run, keying), is_empty=is_empty)
             except NeedsColumnsError as error:
-                run = Run(run.shape, run.records.part(slice(error.index, None)))
+                run = RecordRun(run.shape, run.records.part(slice(error.index, None)))
                 await self._schema.add_fields(run, error.values)
             except UnknownOrderError:
                 raise TableError(
@@ -485,7 +501,7 @@ class _TableWrite:
                     "order of the columns in the source's table.",
                 ) from None
 
-    async def _apply(self, changes: Changes, *, has_spellings: bool = False) -> None:
+    async def _apply(self, changes: TableChanges, *, has_spellings: bool = False) -> None:
         while True:
             applier = Applier(self._database, self._schema.table, has_spellings=has_spellings)
             try:
@@ -504,7 +520,7 @@ class _TableWrite:
                     raise RecordError(*changes.origins[identity], why)
                 change.reason, self.left[identity] = why, change
 
-    async def _explain(self, failed: ChangeError, changes: Changes) -> None:
+    async def _explain(self, failed: ChangeError, changes: TableChanges) -> None:
         """Remove the cause of a refusal, or raise the error that says whose fault it is."""
         change, error = changes.by_row[failed.identity], failed.error
         if change.is_typed and error.null_in in self._schema.table.columns:
@@ -519,7 +535,7 @@ class _TableWrite:
         raise RecordError(*changes.origins[failed.identity], f"{shown} cannot have it: {error}") from error
 
 
-def _samples(runs: Sequence[Run], count: int) -> Iterator[tuple[list[str], Row]]:
+def _samples(runs: Sequence[RecordRun], count: int) -> Iterator[tuple[list[str], RawRow]]:
     for _, records in runs:
         for index, key in enumerate(records.keys[:SAMPLES]):
             if parts := listed_key(key, count):

@@ -15,13 +15,13 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from ottla.client import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
-from ottla.client.cluster.visitors import TLS_REQUIRED, Visitors, is_loopback
+from ottla.client.cluster.visitors import TLS_REQUIRED, HttpAuthenticator, is_loopback
 from ottla.client.cluster.worker_port import while_authorized
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE
 from ..properties import OF_KAFKA, Properties, full_class, use_of
-from .problems import Refused
+from .problems import RestError
 
 SECRET_BYTES_MIN = 16
 LOGIN_HINT = "Send the secret as the password (curl -u :SECRET), or a token of a user."
@@ -49,7 +49,7 @@ def read_secret(host: str, file: str | None) -> str | None:
     return secret
 
 
-def guard(secret: str | None, visitors: Visitors) -> Middleware:
+def guard(secret: str | None, visitors: HttpAuthenticator) -> Middleware:
     """Return the middleware that asks for the secret, or for a login of the cluster.
 
     A user needs ``describe`` or, for changes, ``alter`` on the cluster. A port without a secret is only for programs of
@@ -62,7 +62,7 @@ def guard(secret: str | None, visitors: Visitors) -> Middleware:
         if secret is None:
             host = request.host.rpartition(":")[0] if re.search(r":\d+$", request.host) else request.host
             if "origin" in request.headers or not is_loopback(host.strip("[]")):
-                raise Refused(403, "Web pages may not use this port", hint="Use it from a program, or set a secret.")
+                raise RestError(403, "Web pages may not use this port", hint="Use it from a program, or set a secret.")
         elif hmac.compare_digest(_given(request).encode(), secret.encode()):
             return await handler(request)
         if request.path in OPEN:
@@ -81,8 +81,8 @@ def guard(secret: str | None, visitors: Visitors) -> Middleware:
     return middleware
 
 
-async def _authorize(request: web.Request, visitors: Visitors, *, needs_login: bool) -> None:
-    """Let in whoever has the permission in the cluster. Raises the errors of ``Visitors.check``."""
+async def _authorize(request: web.Request, visitors: HttpAuthenticator, *, needs_login: bool) -> None:
+    """Let in whoever has the permission in the cluster. Raises the errors of ``HttpAuthenticator.check``."""
     operation = "describe" if request.method in READING else "alter"
     header, host = request.headers.get("authorization"), request.remote or ""
     visit = await visitors.check(header, host, operation, "cluster", is_strict=needs_login, has_tls=request.secure)
@@ -92,20 +92,20 @@ async def _authorize(request: web.Request, visitors: Visitors, *, needs_login: b
 
 @contextmanager
 def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
-    """Convert the errors of ``_authorize``. Raises Refused."""
+    """Convert the errors of ``_authorize``. Raises RestError."""
     try:
         yield
     except AuthenticationFailed as error:
-        raise Refused(401, str(error.args[0]), hint=LOGIN_HINT) from error
+        raise RestError(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
         hint = "A super user can allow it with ottla acl grant."
-        raise Refused(403, str(error.args[0]), hint=hint, code=error.code) from error
+        raise RestError(403, str(error.args[0]), hint=hint, code=error.code) from error
     except OttlaError as error:
         if error.code == TLS_REQUIRED:
-            raise Refused(403, str(error.args[0]), hint=error.hint, code=error.code) from error
+            raise RestError(403, str(error.args[0]), hint=error.hint, code=error.code) from error
         if only_of_logins:
             raise
-        raise Refused(503, str(error.args[0]), hint="Try again soon.", code=error.code) from error
+        raise RestError(503, str(error.args[0]), hint="Try again soon.", code=error.code) from error
 
 
 def _given(request: web.Request) -> str:

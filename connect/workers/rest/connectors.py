@@ -9,25 +9,25 @@ from aiohttp import web
 
 from ottla.client.version import VERSION
 
-from ...tasks.supervisor import State
-from ..changes import Decide, change
-from ..configs import STATES, Configs, Records, Target, created, removed, restarted, restarted_task, targeted
-from ..placement import Task
+from ...tasks.supervisor import ConnectorStatus
+from ..changes import DecideConfigChange, change
+from ..configs import STATES, ConfigRecords, Configs, TargetState, created, removed, restarted, restarted_task, targeted
+from ..placement import ConnectorTaskId
 from ..properties import Properties, check_properties, is_sink
 from ..separately import separately
 from ..statuses import TOPIC, Status
-from ..worker import Worker
+from ..worker import ConnectWorker
 from .access import check_allowed
-from .problems import Refused, answer, body_of, unknown
+from .problems import RestError, answer, body_of, unknown
 
 LATE_S = 10.0
 """After a change, a worker waits at most so long until it has read the change itself."""
 
 
-class Connectors:
+class ConnectorHandlers:
     """Answers requests. ``allowed`` restricts what connectors may use, unless it is None."""
 
-    def __init__(self, worker: Worker, allowed: Collection[str] | None) -> None:
+    def __init__(self, worker: ConnectWorker, allowed: Collection[str] | None) -> None:
         self._worker = worker
         self._allowed = allowed
 
@@ -47,9 +47,9 @@ class Connectors:
             web.get(f"{one}/tasks/{{task}}/status", self.task_status),
             web.post(f"{one}/tasks/{{task}}/restart", self.restart_task),
             web.post(f"{one}/restart", self.restart),
-            web.put(f"{one}/pause", self._target(Target.PAUSED, 202)),
-            web.put(f"{one}/resume", self._target(Target.STARTED, 202)),
-            web.put(f"{one}/stop", self._target(Target.STOPPED, 204)),
+            web.put(f"{one}/pause", self._target(TargetState.PAUSED, 202)),
+            web.put(f"{one}/resume", self._target(TargetState.STARTED, 202)),
+            web.put(f"{one}/stop", self._target(TargetState.STOPPED, 204)),
             web.get(f"{one}/topics", self.topics),
             web.put(f"{one}/topics/reset", self.reset_topics),
         ]
@@ -57,13 +57,13 @@ class Connectors:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def find(self, request: web.Request) -> str:
-        """Return the name of the connector in a path. Raises Refused if there is none."""
+        """Return the name of the connector in a path. Raises RestError if there is none."""
         name = request.match_info["name"]
         if name not in self._worker.configs.connectors:
             raise unknown(name)
         return name
 
-    def _tasks_of(self, name: str) -> list[Task]:
+    def _tasks_of(self, name: str) -> list[ConnectorTaskId]:
         placed = self._worker.configs.placed()
         return [task for task in self._worker.configs.tasks() if task[0] == name and task in placed]
 
@@ -74,9 +74,9 @@ class Connectors:
 
     def _status(self, name: str) -> dict[str, Any]:
         configs, statuses = self._worker.configs, self._worker.statuses
-        nobody = Status(State.UNASSIGNED, self._worker.place.worker_id, VERSION)
+        nobody = Status(ConnectorStatus.UNASSIGNED, self._worker.place.worker_id, VERSION)
         found, target = _shown(statuses.present(statuses.connectors.get(name, nobody))), configs.target(name)
-        if target is not Target.STARTED:  # its statuses may still be on their way
+        if target is not TargetState.STARTED:  # its statuses may still be on their way
             found["state"] = STATES[target]
         tasks = [
             {"id": task[1], **_shown(statuses.present(statuses.tasks.get(task, nobody)))}
@@ -109,11 +109,11 @@ class Connectors:
         config = self._worker.configs.connectors[name]
         return answer([{"id": {"connector": name, "task": task[1]}, "config": config} for task in self._tasks_of(name)])
 
-    def _find_task(self, request: web.Request) -> Task:
+    def _find_task(self, request: web.Request) -> ConnectorTaskId:
         name, number = self.find(request), request.match_info["task"]
         task = name, int(number) if number.isdecimal() else -1
         if task not in self._tasks_of(name):
-            raise Refused(404, f"Unknown task: {name}-{number}")
+            raise RestError(404, f"Unknown task: {name}-{number}")
         return task
 
     async def task_status(self, request: web.Request) -> web.Response:
@@ -128,7 +128,7 @@ class Connectors:
 
     # --- changing ----------------------------------------------------------------------------------------------------
 
-    async def _change(self, decide: Decide) -> None:
+    async def _change(self, decide: DecideConfigChange) -> None:
         """Change connectors, and wait until this worker knows it."""
         place = self._worker.place
         offset = await change(place.servers, place.group, decide)
@@ -143,7 +143,7 @@ class Connectors:
         request: web.Request,
         name: str,
         config: Mapping[str, Any],
-        target: Target | None = None,
+        target: TargetState | None = None,
         *,
         may_exist: bool = True,
         before: Properties | None = None,
@@ -156,14 +156,14 @@ class Connectors:
         await separately(check_properties, name, properties)
         is_new = True
 
-        def decide(configs: Configs) -> Records:
+        def decide(configs: Configs) -> ConfigRecords:
             nonlocal is_new
             now = configs.connectors.get(name)
             is_new = now is None
             if not is_new and not may_exist:
-                raise Refused(409, f"Connector {name} already exists", hint="Change it: PUT /connectors/NAME/config")
+                raise RestError(409, f"Connector {name} already exists", hint="Change it: PUT /connectors/NAME/config")
             if before not in (None, now):
-                raise Refused(409, f"Connector {name} was changed by somebody else", hint="Send the request again.")
+                raise RestError(409, f"Connector {name} was changed by somebody else", hint="Send the request again.")
             return created(name, properties, target)
 
         await self._change(decide)
@@ -177,15 +177,20 @@ class Connectors:
         body = await body_of(request)
         name, config, state = body.pop("name", None), body.pop("config", None), body.pop("initial_state", None)
         if body:
-            raise Refused(400, f"Unknown field {next(iter(body))}", hint="There are name, config and initial_state.")
+            raise RestError(400, f"Unknown field {next(iter(body))}", hint="There are name, config and initial_state.")
         if not isinstance(config, dict):
-            raise Refused(400, "The field config is missing", hint='Send {"name": "logs", "config": {...}}')
+            raise RestError(400, "The field config is missing", hint='Send {"name": "logs", "config": {...}}')
         name = config.get("name") if name is None else name
         if not isinstance(name, str) or not name.strip() or "/" in name:
-            raise Refused(400, "The name of the connector is missing or has a slash")
-        states = {None: None, "RUNNING": Target.STARTED, "PAUSED": Target.PAUSED, "STOPPED": Target.STOPPED}
+            raise RestError(400, "The name of the connector is missing or has a slash")
+        states = {
+            None: None,
+            "RUNNING": TargetState.STARTED,
+            "PAUSED": TargetState.PAUSED,
+            "STOPPED": TargetState.STOPPED,
+        }
         if state not in states:
-            raise Refused(400, f"Unknown initial_state {state}", hint="Give RUNNING, PAUSED or STOPPED.")
+            raise RestError(400, f"Unknown initial_state {state}", hint="Give RUNNING, PAUSED or STOPPED.")
         return await self._set(request, name, config, states[state], may_exist=False)
 
     async def put(self, request: web.Request) -> web.Response:
@@ -206,7 +211,7 @@ class Connectors:
         )
         return web.Response(status=204)
 
-    def _target(self, target: Target, status: int) -> Any:
+    def _target(self, target: TargetState, status: int) -> Any:
         async def handle(request: web.Request) -> web.Response:
             name = self.find(request)
             await self._change(lambda configs: {} if configs.target(name) is target else targeted(name, target))
@@ -223,8 +228,8 @@ class Connectors:
         if not include and not only:
             return web.Response(status=204)
         for part in (status["connector"], *status["tasks"]):
-            if part["state"] == State.FAILED or not only:
-                part["state"] = State.RESTARTING
+            if part["state"] == ConnectorStatus.FAILED or not only:
+                part["state"] = ConnectorStatus.RESTARTING
         return answer(status, 202)
 
     async def restart_task(self, request: web.Request) -> web.Response:
@@ -257,5 +262,5 @@ def _text(name: str, value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     if not isinstance(value, str | int | float):
-        raise Refused(400, f"The setting {name} is not a text")
+        raise RestError(400, f"The setting {name} is not a text")
     return str(value)

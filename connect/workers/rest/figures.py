@@ -6,14 +6,14 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ...metrics import LABELS, TaskSample, task_metrics
-from ...tasks.supervisor import State
-from ..worker import Worker
+from ...tasks.supervisor import ConnectorStatus
+from ..worker import ConnectWorker
 
 
-class Figures:
+class WorkerMetrics:
     """Renders the page /metrics of one worker."""
 
-    def __init__(self, worker: Worker) -> None:
+    def __init__(self, worker: ConnectWorker) -> None:
         self._worker = worker
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -27,7 +27,7 @@ class Figures:
                 records=task.records + task.report.records,
                 dead_letters=task.dead_letters + task.report.dead_letters,
                 restarts=task.restarts,
-                running=task.state is State.RUNNING,
+                running=task.state is ConnectorStatus.RUNNING,
                 lag_seconds=task.lag_s,
                 waiting=bool(task.waiting),
                 skipped_records=task.skipped + task.report.skipped,

@@ -6,16 +6,16 @@ from typing import Any
 
 from aiohttp import web
 
-from ..worker import Worker
-from .problems import Refused, answer, body_of
+from ..worker import ConnectWorker
+from .problems import RestError, answer, body_of
 
 LEVELS = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERROR": 40, "FATAL": 50, "OFF": 60}
 
 
-class Loggers:
+class LoggerHandlers:
     """Answers requests."""
 
-    def __init__(self, worker: Worker) -> None:
+    def __init__(self, worker: ConnectWorker) -> None:
         self._worker = worker
         self._changed_ms: dict[str, int] = {}
 
@@ -39,16 +39,16 @@ class Loggers:
     async def _one(self, request: web.Request) -> web.Response:
         name = request.match_info["logger"]
         if name != "root" and name not in logging.root.manager.loggerDict:
-            raise Refused(404, f"Logger {name} not found.")
+            raise RestError(404, f"Logger {name} not found.")
         return answer(self._shown(name))
 
     async def _set(self, request: web.Request) -> web.Response:
         body, name = await body_of(request), request.match_info["logger"]
         if "level" not in body:
-            raise Refused(400, "Desired 'level' parameter was not specified in request.")
+            raise RestError(400, "Desired 'level' parameter was not specified in request.")
         level = str(body["level"]).upper()
         if level not in LEVELS:
-            raise Refused(404, f"invalid log level '{level}'.", hint=f"Give one of {', '.join(LEVELS)}.")
+            raise RestError(404, f"invalid log level '{level}'.", hint=f"Give one of {', '.join(LEVELS)}.")
         self._changed_ms[name] = time.time_ns() // 1_000_000
         self._worker.set_level(name, LEVELS[level])
         return answer([name])

@@ -13,12 +13,12 @@ from ...configuration import find_connector
 from ...connector import Sink
 from ...tasks.encoding import position_value, unit_key
 from ...tasks.ledger import change_positions, read_positions
-from ..configs import Target
+from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
 from ..separately import separately
-from ..worker import Worker
-from .connectors import Connectors
-from .problems import Refused, answer, body_of
+from ..worker import ConnectWorker
+from .connectors import ConnectorHandlers
+from .problems import RestError, answer, body_of
 
 TRIES, PAUSE_S = 50, 0.1
 """How long a stopped sink may need to leave its group."""
@@ -29,10 +29,10 @@ def keeps_offsets(use: str) -> bool:
     return find_connector(OF_KAFKA.get(use, use)).offsets is not Sink.offsets  # type: ignore[attr-defined]
 
 
-class Offsets:
+class OffsetHandlers:
     """Answers requests."""
 
-    def __init__(self, worker: Worker, connectors: Connectors) -> None:
+    def __init__(self, worker: ConnectWorker, connectors: ConnectorHandlers) -> None:
         self._worker = worker
         self._find = connectors.find
 
@@ -64,9 +64,9 @@ class Offsets:
         name = await self._stopped(request)
         changes = body.get("offsets")
         if not changes:
-            raise Refused(400, "Partitions / offsets need to be provided for an alter offsets request")
+            raise RestError(400, "Partitions / offsets need to be provided for an alter offsets request")
         if not isinstance(changes, list) or not all(isinstance(each, dict) and "partition" in each for each in changes):
-            raise Refused(400, 'The offsets are not a list of {"partition": ..., "offset": ...}')
+            raise RestError(400, 'The offsets are not a list of {"partition": ..., "offset": ...}')
         place = self._worker.place
         async with connect(place.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
@@ -87,17 +87,17 @@ class Offsets:
         return answer({"message": "The offsets for this connector have been reset successfully"})
 
     async def _stopped(self, request: web.Request) -> str:
-        """Return the name of a connector whose offsets may be changed. Raises Refused."""
+        """Return the name of a connector whose offsets may be changed. Raises RestError."""
         name, configs = self._find(request), self._worker.configs
-        if configs.target(name) is not Target.STOPPED:
-            raise Refused(
+        if configs.target(name) is not TargetState.STOPPED:
+            raise RestError(
                 400,
                 "Connectors must be in the STOPPED state before their offsets can be modified. This can be done for "
                 f"the specified connector by issuing a 'PUT' request to the '/connectors/{name}/stop' endpoint",
             )
         properties = configs.connectors[name]
         if is_sink(properties) and await separately(keeps_offsets, full_class(use_of(properties))):
-            raise Refused(400, f"{name} finds its offsets in its destination", hint="Change them there.")
+            raise RestError(400, f"{name} finds its offsets in its destination", hint="Change them there.")
         return name
 
 
@@ -140,6 +140,6 @@ def _sink_place(change: Mapping[str, Any]) -> tuple[tuple[str, int], int | None]
         place = str(partition["kafka_topic"]), int(partition["kafka_partition"])
         return place, None if offset is None else int(offset["kafka_offset"])
     except (KeyError, TypeError, ValueError):
-        raise Refused(
+        raise RestError(
             400, "A sink's partition has kafka_topic and kafka_partition, and its offset kafka_offset"
         ) from None

@@ -14,7 +14,7 @@ from ...secrets import Secret
 from ...settings import check_setting, normal_name, settings_of
 from ..properties import CLASS, CONVERTERS, OF_KAFKA, checked, full_class
 from ..separately import separately
-from .problems import Refused, answer, body_of
+from .problems import RestError, answer, body_of
 
 TYPES = {int: "INT", float: "DOUBLE", bool: "BOOLEAN", list: "LIST", Secret: "PASSWORD"}
 """Kafka Connect's names for the types of settings. All others are STRING."""
@@ -50,7 +50,7 @@ async def _of(plugin: str) -> list[dict[str, Any]]:
     try:
         return await separately(definitions, full_class(plugin))
     except ConfigError as error:
-        raise Refused(404, f"Unknown plugin {plugin}.", hint=f"{error.args[0]} {error.hint}") from error
+        raise RestError(404, f"Unknown plugin {plugin}.", hint=f"{error.args[0]} {error.hint}") from error
 
 
 async def _validate(request: web.Request) -> web.Response:

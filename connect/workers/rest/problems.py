@@ -12,7 +12,7 @@ from ottla.client import ConfigError, OttlaError
 log = logging.getLogger("ottla.connect")
 
 
-class Refused(OttlaError):
+class RestError(OttlaError):
     """A request that cannot be done. ``status`` is that of the response."""
 
     code = "OTTLA-INVALID-REQUEST"
@@ -23,9 +23,9 @@ class Refused(OttlaError):
         self.status = status
 
 
-def unknown(name: str) -> Refused:
+def unknown(name: str) -> RestError:
     """Return the error for a connector that does not exist."""
-    return Refused(404, f"Connector {name} not found")
+    return RestError(404, f"Connector {name} not found")
 
 
 def answer(content: Any, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
@@ -36,13 +36,13 @@ def answer(content: Any, status: int = 200, headers: dict[str, str] | None = Non
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:
-    """Return the JSON object in a request. Raises Refused."""
+    """Return the JSON object in a request. Raises RestError."""
     if request.content_type != "application/json":
-        raise Refused(415, "HTTP 415 Unsupported Media Type", hint="Send content-type: application/json.")
+        raise RestError(415, "HTTP 415 Unsupported Media Type", hint="Send content-type: application/json.")
     try:
         return msgspec.json.decode(await request.read(), type=dict[str, Any])
     except msgspec.DecodeError as error:
-        raise Refused(400, f"The body is not a JSON object: {error}") from error
+        raise RestError(400, f"The body is not a JSON object: {error}") from error
 
 
 @web.middleware
@@ -51,13 +51,13 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
     try:
         is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
         if is_dry and request.method not in ("GET", "HEAD"):
-            return _problem(400, Refused(400, "dry_run is not supported; nothing was changed."))
+            return _problem(400, RestError(400, "dry_run is not supported; nothing was changed."))
         return await handler(request)
     except web.HTTPException as error:
         if error.status < 400:
             raise
-        return _problem(error.status, Refused(error.status, f"HTTP {error.status} {error.reason}"))
-    except Refused as error:
+        return _problem(error.status, RestError(error.status, f"HTTP {error.status} {error.reason}"))
+    except RestError as error:
         return _problem(error.status, error)
     except OttlaError as error:
         return _problem(400 if isinstance(error, ConfigError) else 503 if error.retriable else 500, error)

@@ -8,16 +8,16 @@ from contextlib import asynccontextmanager
 from aiohttp import web
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.visitors import HttpAuthenticator
 from ottla.client.cluster.worker_port import WorkerTls, serving
 from ottla.client.version import VERSION
 
-from ..worker import Worker
+from ..worker import ConnectWorker
 from .access import guard
-from .connectors import Connectors
-from .figures import Figures
-from .loggers import Loggers
-from .offsets import Offsets
+from .connectors import ConnectorHandlers
+from .figures import WorkerMetrics
+from .loggers import LoggerHandlers
+from .offsets import OffsetHandlers
 from .plugins import routes as plugin_routes
 from .problems import answer, problems
 
@@ -54,14 +54,14 @@ def listen(address: str | None) -> socket.socket:
 @asynccontextmanager
 async def serve(
     port: socket.socket,
-    worker: Worker,
+    worker: ConnectWorker,
     secret: str | None,
     allowed: Collection[str] | None,
-    visitors: Visitors,
+    visitors: HttpAuthenticator,
     tls: WorkerTls | None = None,
 ) -> AsyncIterator[None]:
-    """Answer requests at a port. The arguments are those of ``guard`` and ``Connectors``."""
-    connectors, figures = Connectors(worker, allowed), Figures(worker)
+    """Answer requests at a port. The arguments are those of ``guard`` and ``ConnectorHandlers``."""
+    connectors, figures = ConnectorHandlers(worker, allowed), WorkerMetrics(worker)
 
     async def metrics(request: web.Request) -> web.Response:
         return web.Response(body=figures.page(), headers={"content-type": TEXT})
@@ -76,7 +76,7 @@ async def serve(
 
     site = web.Application(middlewares=[problems, guard(secret, visitors)])
     site.add_routes([web.get("/", root), web.get("/health", health), web.get("/metrics", metrics)])
-    for part in (connectors, Offsets(worker, connectors), Loggers(worker)):
+    for part in (connectors, OffsetHandlers(worker, connectors), LoggerHandlers(worker)):
         site.add_routes(part.routes())
     site.add_routes(plugin_routes())
     runner = web.AppRunner(site, access_log=None, shutdown_timeout=LAST_REQUESTS_S)

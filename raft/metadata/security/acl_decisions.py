@@ -6,7 +6,7 @@ what they escape otherwise.
 
 from itertools import islice
 
-from ..decision import Context, Decision, refuse
+from ..decision import Decision, DecisionContext, refuse
 from ..results import AclsDeleted, Done
 from .commands import AT_ONCE, CreateAcls, DeleteAcls
 from .events import AclsChanged
@@ -18,7 +18,7 @@ CLUSTER = "kafka-cluster"
 """The only name of the cluster as a resource."""
 
 
-def create_acls(context: Context, body: CreateAcls) -> Decision:
+def create_acls(context: DecisionContext, body: CreateAcls) -> Decision:
     """Add all entries or none."""
     for entry in body.entries:
         if (why := why_illegal_entry(entry)) is not None:
@@ -40,7 +40,7 @@ def why_illegal_entry(entry: AclEntry) -> str | None:
     return None
 
 
-def delete_acls(context: Context, body: DeleteAcls) -> Decision:
+def delete_acls(context: DecisionContext, body: DeleteAcls) -> Decision:
     """Remove the selected entries, up to a limit. Those that allow something come first, so that no denial is missing
     while there are more to remove."""
     acls = context.image.security.acls

@@ -1,6 +1,6 @@
 """Passes each command about users, ACLs and tokens to its decision."""
 
-from ..decision import Context, Decision
+from ..decision import Decision, DecisionContext
 from .acl_decisions import create_acls, delete_acls
 from .commands import (
     AddToken,
@@ -19,7 +19,7 @@ from .token_decisions import add_token, remove_tokens
 from .user_decisions import alter_users, remove_user
 
 
-def decide_security(context: Context, body: SecurityCommand, now_ms: int) -> Decision:
+def decide_security(context: DecisionContext, body: SecurityCommand, now_ms: int) -> Decision:
     """Return the decision. ``now_ms`` is the time at which the command was proposed."""
     match body:
         case AlterUsers():

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
-from .quotas import Entity, Quotas
+from .quotas import QuotaEntity, Quotas
 from .state import AclEntry, Mode, Security, Token, User
 
 
@@ -35,7 +35,7 @@ class ModeChanged(msgspec.Struct, frozen=True, tag="ModeChanged/1"):
 class QuotasChanged(msgspec.Struct, frozen=True, tag="QuotasChanged/1"):
     """All limits that entities have now. Those without any are removed."""
 
-    quotas: tuple[tuple[Entity, dict[str, float]], ...]
+    quotas: tuple[tuple[QuotaEntity, dict[str, float]], ...]
 
 
 SecurityEvent = UsersChanged | AclsChanged | TokensChanged | ModeChanged

@@ -1,16 +1,16 @@
 """Decisions about quotas. Messages are results and so part of the replicated state."""
 
-from ..decision import Context, Decision
+from ..decision import Decision, DecisionContext
 from ..results import QuotaRefusal, QuotasAltered
 from .commands import AlterQuotas
 from .events import QuotasChanged
-from .quotas import QUOTAS_MAX, Entity, why_illegal
+from .quotas import QUOTAS_MAX, QuotaEntity, why_illegal
 
 
-def alter_quotas(context: Context, body: AlterQuotas) -> Decision:
+def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
     """Decide the change to each entity by itself."""
     quotas = dict(context.image.quotas)
-    changed: dict[Entity, dict[str, float]] = {}
+    changed: dict[QuotaEntity, dict[str, float]] = {}
     failed: list[QuotaRefusal] = []
     for number, change in enumerate(body.changes):
         if (why := why_illegal(change)) is not None:

@@ -11,7 +11,7 @@ from .state import HOST_MAX
 
 EntityType = Literal["client-id", "ip", "user"]
 EntityName = Annotated[str, msgspec.Meta(max_length=HOST_MAX)]
-Entity = tuple[tuple[EntityType, EntityName], ...]
+QuotaEntity = tuple[tuple[EntityType, EntityName], ...]
 """Those for whom a quota counts: a user, a client id, both, or an IP address. Sorted by type.
 
 An empty name stands for each one that has no quota of its own.
@@ -23,7 +23,7 @@ REQUESTS, MUTATIONS = "request_percentage", "controller_mutation_rate"
 CONNECTIONS = "connection_creation_rate"
 QUOTAS_MAX = 10_000
 
-Quotas = Mapping[Entity, Mapping[str, float]]
+Quotas = Mapping[QuotaEntity, Mapping[str, float]]
 """The limits of each entity, by name: bytes or partitions or connections a second, and per cent of one core."""
 NO_QUOTAS: Quotas = MappingProxyType({})
 
@@ -34,7 +34,7 @@ _OF_OTHERS = frozenset({PRODUCE, CONSUME, REQUESTS, MUTATIONS})
 class QuotaChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change to the quotas of one entity. A limit of None is removed."""
 
-    entity: Annotated[Entity, msgspec.Meta(max_length=3)]
+    entity: Annotated[QuotaEntity, msgspec.Meta(max_length=3)]
     limits: Annotated[dict[Annotated[str, msgspec.Meta(max_length=64)], float | None], msgspec.Meta(max_length=8)]
 
 
@@ -52,11 +52,11 @@ def why_illegal(change: QuotaChange) -> str | None:
     return None
 
 
-def stored_quotas(quotas: Quotas) -> list[tuple[Entity, list[tuple[str, float]]]]:
+def stored_quotas(quotas: Quotas) -> list[tuple[QuotaEntity, list[tuple[str, float]]]]:
     """Return the quotas in a fixed order, for snapshots and digests."""
     return [(entity, sorted(limits.items())) for entity, limits in sorted(quotas.items())]
 
 
-def restored_quotas(found: list[tuple[Entity, list[tuple[str, float]]]]) -> Quotas:
+def restored_quotas(found: list[tuple[QuotaEntity, list[tuple[str, float]]]]) -> Quotas:
     """Return the quotas that were stored."""
     return {entity: dict(limits) for entity, limits in found}

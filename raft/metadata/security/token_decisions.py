@@ -1,6 +1,6 @@
 """Decisions about tokens. Messages are results and so part of the replicated state."""
 
-from ..decision import Context, Decision, refuse
+from ..decision import Decision, DecisionContext, refuse
 from ..results import Done
 from .commands import AddToken, RemoveTokens
 from .events import TokensChanged
@@ -9,7 +9,7 @@ from .state import Token
 TOKENS_MAX = 10_000
 
 
-def add_token(context: Context, body: AddToken, now_ms: int) -> Decision:
+def add_token(context: DecisionContext, body: AddToken, now_ms: int) -> Decision:
     """Add a token. ``now_ms`` is the proposer's time, so that all nodes find the same tokens expired."""
     security = context.image.security
     if body.user not in security.users:
@@ -23,7 +23,7 @@ def add_token(context: Context, body: AddToken, now_ms: int) -> Decision:
     return Decision([TokensChanged({**dict.fromkeys(expired), **added})], Done())
 
 
-def remove_tokens(context: Context, body: RemoveTokens) -> Decision:
+def remove_tokens(context: DecisionContext, body: RemoveTokens) -> Decision:
     """Remove tokens. Unknown ones are no error."""
     known = [digest for digest in body.digests if digest in context.image.security.tokens]
     return Decision([TokensChanged(dict.fromkeys(known))] if known else [], Done())

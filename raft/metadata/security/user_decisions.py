@@ -2,7 +2,7 @@
 
 import re
 
-from ..decision import Context, Decision, refuse
+from ..decision import Decision, DecisionContext, refuse
 from ..results import Done, UserRefusal, UsersAltered
 from .commands import AlterUsers, RemoveUser, UserChange
 from .events import SecurityEvent, TokensChanged, UsersChanged
@@ -23,7 +23,7 @@ class _Illegal(Exception):
         self.code = code
 
 
-def alter_users(context: Context, body: AlterUsers) -> Decision:
+def alter_users(context: DecisionContext, body: AlterUsers) -> Decision:
     """Decide each change by itself. A user whose last credential is removed does not exist any more."""
     users = dict(context.image.security.users)
     changed: dict[str, User | None] = {}
@@ -79,7 +79,7 @@ def _check_keys(credential: Credential) -> None:
         raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"the keys of {credential.mechanism} have {size} bytes")
 
 
-def remove_user(context: Context, body: RemoveUser) -> Decision:
+def remove_user(context: DecisionContext, body: RemoveUser) -> Decision:
     """Remove a user with all tokens."""
     if body.name not in context.image.security.users:
         return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.name}")

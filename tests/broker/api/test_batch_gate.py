@@ -5,14 +5,15 @@ import asyncio
 import pytest
 
 from ottla.broker.api import record_sampling
-from ottla.broker.api.batch_gate import ON_LOOP_BYTES_MAX, BatchGate
+from ottla.broker.api.batch_gate import ON_LOOP_BYTES_MAX, BatchValidator
 from ottla.broker.api.produce import PendingProduce
 from ottla.broker.api.record_sampling import FIRST_BATCHES, BatchSource
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import BatchBuilder, RecordBatch, batches_in
+from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ProducePartition, ProduceRequest
+from ottla.protocol.produce import ProducePartition, ProduceRequest
 from ottla.raft.metadata.commands import AlterConfigs, AlterConfigs2, AlterConfigs3, ConfigChange, LongConfigChange
 from ottla.raft.metadata.results import Done
 
@@ -44,7 +45,7 @@ class Producer:
     def __init__(self, broker: OneBroker) -> None:
         self.broker = broker
         self.source = BatchSource()
-        self.gate = BatchGate(broker.manager.run_blocking, None, broker.manager.clock)
+        self.gate = BatchValidator(broker.manager.run_blocking, None, broker.manager.clock)
 
     def send(self, data: bytes, *, acks: int = -1, timeout_ms: int = 60_000) -> PendingProduce:
         target = ProducePartition(TOPIC, 0, len(data))
@@ -105,7 +106,7 @@ async def test_whoever_waits_when_the_look_fails_is_told(broker: OneBroker) -> N
         raise RuntimeError("the executor is gone")
 
     producer = Producer(broker)
-    producer.gate = BatchGate(broken, None, broker.manager.clock)
+    producer.gate = BatchValidator(broken, None, broker.manager.clock)
     pending = [producer.send(records(b"k", sequence=n, size=BIG)) for n in range(3)]
     assert await producer.errors(*pending) == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 3
     for task in list(producer.gate._tasks):

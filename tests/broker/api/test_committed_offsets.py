@@ -3,11 +3,12 @@
 import asyncio
 
 from ottla.broker.api.committed_offsets import STEP, fetch_in_steps
-from ottla.broker.group.offsets import Offsets, fetch
+from ottla.broker.group.offsets import OffsetMetadataManager, fetch
 from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
+from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import FetchedOffset, GroupResponse, OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
+from ottla.protocol.groups import GroupResponse
 
 TOPICS = ("b", "a")
 COUNT = STEP + 1
@@ -17,7 +18,7 @@ class Shard:
     """Returns the topics of a group, and notes for each question its size and the turn of the loop in which it came."""
 
     def __init__(self, last_error: ErrorCode = ErrorCode.NONE) -> None:
-        self.offsets = Offsets()
+        self.offsets = OffsetMetadataManager()
         for topic in TOPICS:
             for number in reversed(range(COUNT)):
                 value = CommittedOffset(Offset(number), None, "", 0)

@@ -4,17 +4,17 @@ import msgspec
 import pytest
 
 from ottla.broker.api.configs import ConfigsApi
-from ottla.broker.api.quorum_door import QuorumDoor
-from ottla.broker.config import Settings
+from ottla.broker.api.quorum_door import ControllerClient
+from ottla.broker.errors import ApiError
 from ottla.broker.observability.log_level import LogLevel
 from ottla.broker.queue.limits import share_limits
 from ottla.broker.replication.log_configs import log_config, topic_settings
-from ottla.broker.replication.replica import Refused
 from ottla.broker.replication.throttle import throttled_partitions
+from ottla.broker.settings import Settings
 from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic3, CreateTopic4, CreateTopicWithConfigs
 from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.results import Refused as QuorumRefused
@@ -133,7 +133,7 @@ def api() -> ConfigsApi:
     async def wait_applied(index: int, timeout_s: float) -> None:
         broker.manager.image = quorum.image
 
-    door = QuorumDoor(manager=broker.manager, channel=Channel(), wait_applied=wait_applied, timeout_s=5.0)  # type: ignore[arg-type]
+    door = ControllerClient(manager=broker.manager, channel=Channel(), wait_applied=wait_applied, timeout_s=5.0)  # type: ignore[arg-type]
     return ConfigsApi(manager=broker.manager, door=door, settings=Settings(rack="r1"))
 
 
@@ -150,7 +150,7 @@ async def test_a_topic_that_another_broker_has_just_created_is_described(api: Co
     assert "new" not in api._manager.image.topics
     told = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest("new"))).configs}
     assert told["retention.ms"] == "5"
-    with pytest.raises(Refused, match="there is no topic missing"):
+    with pytest.raises(ApiError, match="there is no topic missing"):
         await api.describe(DescribeConfigsRequest("missing"))
 
 
@@ -174,7 +174,7 @@ async def test_a_wrong_change_is_refused_and_changes_nothing(
 ) -> None:
     changes = (ConfigOp("segment.bytes" if topic else "log.segment.bytes", "set", "5000"), ConfigOp(key, "set", value))
     before = await api.describe(DescribeConfigsRequest(topic))
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         await api.alter(AlterConfigsRequest(topic, "", changes, validate_only=validate_only))
     assert refused.value.error is ErrorCode.INVALID_CONFIG
     assert key in str(refused.value)
@@ -189,10 +189,10 @@ async def test_a_dry_run_changes_nothing(api: ConfigsApi) -> None:
 
 async def test_nobody_knows_that_topic_or_broker(api: ConfigsApi) -> None:
     for request in (DescribeConfigsRequest("nope"), DescribeConfigsRequest(None, "9")):
-        with pytest.raises(Refused):
+        with pytest.raises(ApiError):
             await api.describe(request)
     for topic, broker in (("nope", ""), (None, "9")):
-        with pytest.raises(Refused):
+        with pytest.raises(ApiError):
             await api.alter(AlterConfigsRequest(topic, broker, (ConfigOp("log.level", "set", "info"),)))
 
 
@@ -229,7 +229,7 @@ async def test_a_setting_of_level_2_tells_how_to_get_there_and_is_taken_there(
     api: ConfigsApi, topic: str | None, key: str, value: str
 ) -> None:
     request = AlterConfigsRequest(topic, "", (ConfigOp(key, "set", value),))
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         await api.alter(request)
     assert str(refused.value).endswith(HOW)
     finalize(api)
@@ -255,7 +255,7 @@ async def test_a_value_of_level_3_tells_how_to_get_there_and_is_taken_there(
 ) -> None:
     finalize(api)
     request = AlterConfigsRequest(broker="", changes=(ConfigOp(key, "set", value),), **whose)
-    with pytest.raises(Refused, match="needs a cluster of level 3: ottla upgrade finalize"):
+    with pytest.raises(ApiError, match="needs a cluster of level 3: ottla upgrade finalize"):
         await api.alter(request)
     finalize(api, 3)
     for dry in (True, False):
@@ -313,14 +313,14 @@ def test_a_topic_can_be_made_with_all_defaults_of_kafka() -> None:
 )
 async def test_what_no_level_takes_is_refused_as_before(api: ConfigsApi, key: str, value: str) -> None:
     changes = (ConfigOp(key, "set", value), ConfigOp("unclean.recovery", "set", "manual"))
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         await api.alter(AlterConfigsRequest("t", "", changes))
     assert "finalize" not in str(refused.value)
 
 
 async def test_booleans_in_pythons_spelling_are_for_later_levels(api: ConfigsApi) -> None:
     change = AlterConfigsRequest("t", "", (ConfigOp("unclean.leader.election.enable", "set", "False"),))
-    with pytest.raises(Refused, match="is one of false, not 'False'"):
+    with pytest.raises(ApiError, match="is one of false, not 'False'"):
         await api.alter(change)
     finalize(api)
     await api.alter(change)

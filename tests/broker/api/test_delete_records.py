@@ -9,21 +9,21 @@ from ottla.broker.api.delete_records import delete_records
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.replication.partition_follower import FollowerStep
 from ottla.broker.replication.replica_session import ReplicaSession
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import BatchBuilder, RecordBatch, batches_in
+from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
+from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
+from ottla.protocol.offsets import (
     AT_TIME,
     EARLIEST,
     MAX_TIME,
     DeleteRecordsPartition,
     DeleteRecordsRequest,
-    FetchPartition,
     ListOffsetsRequest,
     OffsetQuery,
-    ReplicaFetchRequest,
 )
 from ottla.raft.metadata.commands import FenceBroker
 

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from ottla.broker.api import packed_topics
-from ottla.broker.api.packed_topics import PackedTopics, describe_topic
+from ottla.broker.api.packed_topics import EncodedTopicCache, describe_topic
 from ottla.log.model import BrokerId
 from ottla.protocol.frames import decode_response, encode_frame
-from ottla.protocol.records import MetadataResponse
+from ottla.protocol.metadata import MetadataResponse
 from tests.raft.metadata_cluster import Cluster
 
 
@@ -21,7 +21,7 @@ def made(topics: int) -> Cluster:
 
 def test_a_client_reads_the_same_as_before() -> None:
     topics = made(3).image.topics.values()
-    packed = PackedTopics()
+    packed = EncodedTopicCache()
     plain = MetadataResponse("c", 5, BrokerId(1), None, 1, (), tuple(map(describe_topic, topics)))
     shared = msgspec.structs.replace(plain, topics=tuple(map(packed.pack, topics)))
     assert encode_frame(7, shared) == encode_frame(7, plain)
@@ -29,7 +29,7 @@ def test_a_client_reads_the_same_as_before() -> None:
 
 
 def test_a_topic_is_encoded_again_only_when_it_has_changed() -> None:
-    cluster, packed = made(2), PackedTopics()
+    cluster, packed = made(2), EncodedTopicCache()
     before = {name: packed.pack(topic) for name, topic in cluster.image.topics.items()}
     cluster.register(9)  # another image with the same topics
     assert all(packed.pack(topic) is before[name] for name, topic in cluster.image.topics.items())
@@ -41,7 +41,7 @@ def test_a_topic_is_encoded_again_only_when_it_has_changed() -> None:
 
 def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packed_topics, "PACKED_BYTES_MAX", 500)
-    packed, cluster = PackedTopics(), made(40)
+    packed, cluster = EncodedTopicCache(), made(40)
     for _ in range(3):
         for topic in cluster.image.topics.values():
             packed.pack(topic)

@@ -6,30 +6,23 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.api.batch_gate import BatchGate
+from ottla.broker.api.batch_gate import BatchValidator
 from ottla.broker.api.fetch import LongPolls, fetch
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.produce import PendingProduce
-from ottla.broker.api.produce_wait import WAIT_S_MAX, BegunProduce
+from ottla.broker.api.produce_wait import WAIT_S_MAX, DelayedProduce
 from ottla.broker.api.record_sampling import BatchSource
 from ottla.broker.api.usual_fetch import read_usual
-from ottla.broker.api.usual_produce import UsualProduce, begin_usual
+from ottla.broker.api.usual_produce import FastPathProduce, begin_usual
 from ottla.broker.replication.replica_session import ReplicaSession
+from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
 from ottla.log.batch.checksum import crc32c
-from ottla.log.batch.records import TRANSACTIONAL_BIT, batches_in
+from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    EARLIEST,
-    LATEST,
-    FetchPartition,
-    FetchRequest,
-    ListOffsetsRequest,
-    OffsetQuery,
-    ProducePartition,
-    ProduceRequest,
-    ReplicaFetchRequest,
-)
+from ottla.protocol.fetch import FetchPartition, FetchRequest, ReplicaFetchRequest
+from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, OffsetQuery
+from ottla.protocol.produce import ProducePartition, ProduceRequest
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker
 from ottla.wire.deadlines import Deadlines
 
@@ -49,10 +42,10 @@ async def broker(request) -> OneBroker:
     return broker
 
 
-def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> BegunProduce:
+def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> DelayedProduce:
     targets = tuple(ProducePartition(topic, 0, len(b)) for topic, b in zip(topics, batches, strict=True))
     gate, request = (
-        BatchGate(broker.manager.run_blocking, None, broker.manager.clock),
+        BatchValidator(broker.manager.run_blocking, None, broker.manager.clock),
         ProduceRequest(acks, timeout_ms, targets),
     )
     if broker.tries_short_path and len(batches) == 1:
@@ -78,7 +71,7 @@ class Followers:
             session.receive(ReplicaFetchRequest(0, 1, (FetchPartition(TOPIC, 0, offset, epoch),)))
 
 
-async def waiting(pending: BegunProduce) -> asyncio.Task:
+async def waiting(pending: DelayedProduce) -> asyncio.Task:
     task = asyncio.create_task(pending.response())
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -108,7 +101,7 @@ async def test_only_the_usual_request_takes_the_short_path(broker):
     await broker.see()
     keyed = broker.replica("K" * 22).log
     keyed.config = replace(keyed.config, cleanup_policy="compact")
-    assert isinstance(produce(broker, a_batch()), UsualProduce) == broker.tries_short_path
+    assert isinstance(produce(broker, a_batch()), FastPathProduce) == broker.tries_short_path
     in_transaction = bytearray(a_batch(producer=(1, 0, 0)))
     in_transaction[22] |= TRANSACTIONAL_BIT
     in_transaction[17:21] = crc32c(in_transaction[21:]).to_bytes(4, "big")

@@ -11,10 +11,10 @@ from ottla.broker.api.fetch import fetch
 from ottla.broker.replication.partition_follower import FollowerStep
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.replication.throttle import FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS, TokenBucket, rate_of
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import BrokerId, LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchRequest, FetchResult, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResult, ReplicaFetchRequest
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,

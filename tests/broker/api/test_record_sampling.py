@@ -4,9 +4,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker.api import record_sampling
-from ottla.broker.api.batch_gate import BatchGate
+from ottla.broker.api.batch_gate import BatchValidator
 from ottla.broker.api.record_sampling import FIRST_BATCHES, SAMPLE_INTERVAL, BatchSource, RecordSampler
-from ottla.broker.replication.replica import Refused
+from ottla.broker.errors import ApiError
 from ottla.log.batch.records import RecordBatch
 from ottla.protocol.error_codes import ErrorCode
 
@@ -61,19 +61,19 @@ def past_its_first_batches(gate, replica, *client):
 
 
 def test_a_client_that_was_wrong_is_validated_on_all_its_connections(replica):
-    gate = BatchGate(None, None, HandClock())
+    gate = BatchValidator(None, None, HandClock())
     faulty, again, other = (past_its_first_batches(gate, replica, "h", name) for name in ("old", "old", "new"))
     unset = memoryview(Batch([Record(NOW_MS)] * 2, header={"max_timestamp": -1}).encode())
     with capture_logs() as logs:
         assert gate.admit(replica, unset, faulty) == GOOD
-        assert isinstance(gate.admit(replica, memoryview(EQUAL_OFFSETS), again), Refused)
+        assert isinstance(gate.admit(replica, memoryview(EQUAL_OFFSETS), again), ApiError)
     assert [(each["event"], each["client"]) for each in logs] == [("produce.invalid_batch", "old")]
     assert gate.admit(replica, memoryview(GOOD), other) == GOOD
     assert gate.counts == {"valid": 3 * FIRST_BATCHES, "corrected": 1, "refused": 1, "skipped": 1}
 
 
 def test_no_batch_is_stored_that_followers_could_not_fetch(replica):
-    gate = BatchGate(None, None, HandClock(), batch_bytes_max=1000)
+    gate = BatchValidator(None, None, HandClock(), batch_bytes_max=1000)
     replica.log.config = type(replica.log.config)(compression_type="uncompressed")
     refused = gate.admit(replica, memoryview(Batch([Record(NOW_MS, value=bytes(1000))], GZIP).encode()), BatchSource())
     assert refused.error is ErrorCode.MESSAGE_TOO_LARGE

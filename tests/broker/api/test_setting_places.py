@@ -3,7 +3,8 @@
 import pytest
 
 from ottla.broker.api.setting_places import misplaced_broker_config, misplaced_topic_config
-from ottla.broker.config import ConfigError, load_settings
+from ottla.broker.config import load_settings
+from ottla.protocol.errors import ConfigError
 
 
 @pytest.mark.parametrize(

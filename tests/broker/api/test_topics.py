@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from ottla.broker.api.quorum_door import QuorumDoor
+from ottla.broker.api.quorum_door import ControllerClient
 from ottla.broker.api.topics import TopicsApi
-from ottla.broker.replication.replica import Refused
+from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
+from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest
 from ottla.raft.metadata.commands import (
     CreatePartitions,
     CreateTopic,
@@ -51,7 +51,7 @@ def lagging():
         if index == quorum.image.index:
             broker.manager.apply_image(quorum.image)
 
-    door = QuorumDoor(manager=broker.manager, channel=channel, wait_applied=wait_applied, timeout_s=5.0)
+    door = ControllerClient(manager=broker.manager, channel=channel, wait_applied=wait_applied, timeout_s=5.0)
     api = TopicsApi(
         door=door,
         chance=SeededChance(1),
@@ -82,7 +82,7 @@ async def test_a_topic_made_again_is_the_new_one(lagging):
 
 async def test_a_topic_that_nobody_knows_is_refused(lagging):
     _, _, api, channel = lagging
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         await api.delete(DeleteTopicRequest("t"))
     assert refused.value.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert channel.asked == []
@@ -93,7 +93,7 @@ async def test_a_topic_gets_settings_of_level_2_once_the_cluster_is_there(laggin
     broker.manager.image = quorum.image
     request = CreateTopicRequest("t", configs={"compression.type": "lz4", "preallocate": "false"})
     for validate_only in (True, False):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(ApiError) as refused:
             await api.create(msgspec.structs.replace(request, validate_only=validate_only))
         assert str(refused.value).endswith("; this change needs a cluster of level 2: ottla upgrade finalize")
     quorum.finalize()
@@ -111,7 +111,7 @@ async def test_a_topic_gets_settings_of_level_2_once_the_cluster_is_there(laggin
 async def test_what_no_controller_can_read_is_not_sent_to_one(lagging, request_):
     """It would end the control stream, be sent again, and so cost the broker its session."""
     _, _, api, channel = lagging
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         await api.create(request_)
     assert refused.value.error is ErrorCode.INVALID_REQUEST
     assert channel.asked == []

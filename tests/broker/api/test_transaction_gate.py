@@ -5,13 +5,13 @@ from collections.abc import Iterable
 
 import pytest
 
-from ottla.broker.api.transaction_gate import TransactionGate
-from ottla.broker.replication.replica import Refused
+from ottla.broker.api.transaction_gate import TransactionVerifier
+from ottla.broker.errors import ApiError
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.markers import Marker
-from ottla.log.batch.records import BatchBuilder
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ACKS_ALL, ProduceRequest
+from ottla.protocol.produce import ACKS_ALL, ProduceRequest
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
 from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum
@@ -25,7 +25,7 @@ class Leader:
 
     def __init__(self, broker: OneBroker) -> None:
         self._broker = broker
-        self._gate = TransactionGate(self._join)
+        self._gate = TransactionVerifier(self._join)
         self.error = ErrorCode.NONE
         self.asked: list[list[int]] = []
         """The partitions in each request to the coordinator."""
@@ -34,23 +34,23 @@ class Leader:
         self.asked.append([number for _, number in request.partitions])
         return TransactionResponse(self.error)
 
-    async def produce(self, epoch: int, partitions: Iterable[int], *, begins: bool = True) -> list[Refused | None]:
+    async def produce(self, epoch: int, partitions: Iterable[int], *, begins: bool = True) -> list[ApiError | None]:
         """Send a batch to each of these partitions at once. Returns why batches were refused."""
         results = [self._one(epoch, partition, begins) for partition in partitions]
         return await asyncio.gather(*results)
 
-    def _one(self, epoch: int, partition: int, begins: bool) -> asyncio.Future[Refused | None]:
+    def _one(self, epoch: int, partition: int, begins: bool) -> asyncio.Future[ApiError | None]:
         replica = self._broker.replica(TOPIC, partition)
         builder = BatchBuilder()
         builder.append(None, b"v", timestamp_ms=1)
         batch = memoryview(builder.build(PRODUCER, ProducerEpoch(epoch), base_sequence=0, transactional=True))
-        done: asyncio.Future[Refused | None] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[ApiError | None] = asyncio.get_running_loop().create_future()
 
-        def then(refused: Refused | None) -> None:
+        def then(refused: ApiError | None) -> None:
             try:
                 if refused is None:
                     replica.append(batch, need_all=True, in_transaction=True)
-            except Refused as why:
+            except ApiError as why:
                 refused = why
             done.set_result(refused)
 

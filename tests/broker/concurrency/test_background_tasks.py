@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.concurrency.background_tasks import BackgroundTasks
-from ottla.broker.replication.isr_changes import IsrKeeper
+from ottla.broker.replication.isr_changes import AlterPartitionManager
 from ottla.log.partition.partition_log import PartitionLog
 
 from ..replication.test_flush_policy import a_broker, idle, produce
@@ -49,7 +49,7 @@ async def asks_for_an_isr(broker: OneBroker, monkeypatch: pytest.MonkeyPatch) ->
 
     broker.replica().append(memoryview(a_batch()), need_all=False)
     broker.clock.seconds += 60
-    IsrKeeper(broker.manager, Broken(), broker.clock, failing).check()
+    AlterPartitionManager(broker.manager, Broken(), broker.clock, failing).check()
 
 
 async def opens_a_log(broker: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.concurrency.garbage import ShortCollections
+from ottla.broker.concurrency.garbage import GcFreezer
 
 
 class Node:
@@ -17,8 +17,8 @@ class Node:
 
 
 @pytest.fixture
-def collecting() -> Iterator[ShortCollections]:
-    collections = ShortCollections(growth_max=1_000, new_objects=100_000)
+def collecting() -> Iterator[GcFreezer]:
+    collections = GcFreezer(growth_max=1_000, new_objects=100_000)
     collections.start()
     yield collections
     collections.stop()

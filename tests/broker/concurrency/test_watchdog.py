@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.broker.concurrency.watchdog import PROGRESS_MIN, Watchdog
+from ottla.broker.concurrency.watchdog import PROGRESS_MIN, LazyTimeout
 
 
 async def test_progress_gives_more_time() -> None:
@@ -13,7 +13,7 @@ async def test_progress_gives_more_time() -> None:
         looks += 1
         return min(looks, 10) * PROGRESS_MIN
 
-    Watchdog(0.001, expired.set, read_by_now).guard()
+    LazyTimeout(0.001, expired.set, read_by_now).guard()
     await asyncio.wait_for(expired.wait(), 30)
     assert looks == 11
 
@@ -26,6 +26,6 @@ async def test_too_little_progress_counts_as_none() -> None:
         looks += 1
         return looks * (PROGRESS_MIN - 1)
 
-    Watchdog(0.001, expired.set, read_by_now).guard()
+    LazyTimeout(0.001, expired.set, read_by_now).guard()
     await asyncio.wait_for(expired.wait(), 30)
     assert looks == 2

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.broker.control.asking import ANSWER_TIMEOUT_S, AskingLink
+from ottla.broker.control.asking import ANSWER_TIMEOUT_S, RpcChannel
 from ottla.broker.control.controller_channel import LinkLost
 from tests.wire.test_deadlines import on_virtual_time
 
@@ -20,7 +20,7 @@ class FakeStream:
 def test_only_the_unanswered_question_fails() -> None:
     async def run() -> None:
         stream = FakeStream()
-        link = AskingLink(stream, lambda number, question: b"", lambda frame: (frame[0], "yes"), "the other")
+        link = RpcChannel(stream, lambda number, question: b"", lambda frame: (frame[0], "yes"), "the other")
         first = asyncio.create_task(link.ask("?"))
         await asyncio.sleep(ANSWER_TIMEOUT_S / 2)
         second = asyncio.create_task(link.ask("?"))

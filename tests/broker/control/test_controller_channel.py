@@ -9,12 +9,12 @@ import pytest
 from ottla.broker.control import controller_channel
 from ottla.broker.control.controller_channel import ControllerChannel, ControllerUnavailable, LinkLost
 from ottla.broker.http.control_stream import ControlStream
-from ottla.broker.replication.isr_changes import IsrKeeper
+from ottla.broker.replication.isr_changes import AlterPartitionManager
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import BrokerEpoch
-from ottla.protocol.records import FetchPartition, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from ottla.raft.controller.controller_port import SubmitOutcome, Submitted
-from ottla.raft.controller.sessions import Heartbeat, HeartbeatAnswer
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import AllocateProducerIds, Command
 from ottla.raft.metadata.image import RESULT_WINDOW
 from ottla.raft.metadata.results import Done, Refused, encode_result
@@ -37,7 +37,7 @@ class FakeLink:
         self.asked: list[Command] = []
         self.replies: list[Submitted | Exception] = []
         self.gate = asyncio.Event()
-        self.answer: HeartbeatAnswer | None = HeartbeatAnswer(True, None, 5, False, False)
+        self.answer: HeartbeatResult | None = HeartbeatResult(True, None, 5, False, False)
         self.beats: list[Heartbeat] = []
         self.closed = asyncio.Event()
         self.barriers: list[int | Exception | None] = []
@@ -66,7 +66,7 @@ class FakeLink:
             raise reply
         return reply
 
-    async def heartbeat(self, beat: Heartbeat) -> HeartbeatAnswer:
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         self.beats.append(beat)
         if self.answer is None:
             await self.closed.wait()
@@ -231,7 +231,7 @@ async def test_a_removed_voter_still_reaches_the_controller(channel, controllers
     async with asyncio.timeout(20):
         while len(link.beats) < before + 3:
             await asyncio.sleep(0)
-        link.answer = HeartbeatAnswer(False, None, 5, False, False)  # the controller has changed
+        link.answer = HeartbeatResult(False, None, 5, False, False)  # the controller has changed
         await link.closed.wait()
     assert controllers.links == [link]
     beating.cancel()
@@ -331,7 +331,7 @@ async def test_a_controller_that_hangs_is_left_well_within_a_session(channel, co
 async def test_an_inactive_controller_is_dialled_anew(channel, controllers):
     asking = asyncio.create_task(channel.commit_index())
     assert await asking == 5
-    controllers.links[0].answer = HeartbeatAnswer(False, 2, 5, False, False)
+    controllers.links[0].answer = HeartbeatResult(False, 2, 5, False, False)
     await channel._beat(1)
     assert controllers.links[0].closed.is_set()
 
@@ -362,7 +362,7 @@ async def test_an_isr_change_names_the_epochs_it_was_decided_in():
     async def applied(index: int) -> None:
         broker.manager.apply_image(quorum.image)
 
-    keeper = IsrKeeper(broker.manager, channel, broker.clock, applied)
+    keeper = AlterPartitionManager(broker.manager, channel, broker.clock, applied)
     before = broker.replica().leader.isr.partition_epoch
     keeper.check()
     quorum.alter_isr(TOPIC, A, C)  # another change comes first
@@ -398,7 +398,7 @@ async def test_shrinks_are_counted_as_shrinks_even_if_the_image_comes_first():
     async def applied(index: int) -> None:
         pass
 
-    keeper = IsrKeeper(broker.manager, AtOnce(), broker.clock, applied)
+    keeper = AlterPartitionManager(broker.manager, AtOnce(), broker.clock, applied)
     keeper.check()
     await turns()
     assert (keeper.shrinks, keeper.expands) == (1, 0)
@@ -410,7 +410,7 @@ async def test_shrinks_are_counted_as_shrinks_even_if_the_image_comes_first():
 def test_heartbeats_follow_the_clock_unless_their_answers_are_late(answer_s: float, sent_s: list[float]) -> None:
     loop, link, times = SimulatedLoop(1), FakeLink(1), []
 
-    async def heartbeat(beat: Heartbeat) -> HeartbeatAnswer | None:
+    async def heartbeat(beat: Heartbeat) -> HeartbeatResult | None:
         times.append(loop.time())
         await asyncio.sleep(answer_s)
         return link.answer

@@ -3,11 +3,10 @@
 import itertools
 from dataclasses import dataclass, field
 
-from ottla.broker.group.classic_state import ClassicGroup, State
+from ottla.broker.group.classic_state import ClassicGroup, ClassicGroupState
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.log.model import TopicIdPartition, TopicPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     JoinGroupRequest,
     JoinGroupResponse,
@@ -18,6 +17,7 @@ from ottla.protocol.groups import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.subscriptions import (
     MemberSubscription,
     decode_assignment,
@@ -68,7 +68,7 @@ class ClassicReader:
         if member is None:
             return False
         if isinstance(group, ClassicGroup):
-            return self.generation == group.generation and group.state is not State.COMPLETING
+            return self.generation == group.generation and group.state is not ClassicGroupState.COMPLETING
         return member.classic and member.current.epoch == self.generation
 
     def step(self, *, lost: bool = False) -> object:

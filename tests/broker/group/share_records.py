@@ -14,7 +14,7 @@ from ottla.broker.group.share.records import (
     ShareMemberValue,
     TopicProgress,
 )
-from ottla.broker.queue.share_states import Since
+from ottla.broker.queue.share_states import SinceTimestamp
 from ottla.log.model import Offset, TopicIdPartition
 
 from .worlds import topic_id
@@ -34,7 +34,9 @@ SHARE_RECORDS = [
         GroupKey(PROGRESS, "g"),
         ProgressValue(
             {
-                JOBS: TopicProgress("jobs", (7, 7, 8, 7), {1: Since(1_766_000_000_000), 2: Offset(500), 3: "latest"}),
+                JOBS: TopicProgress(
+                    "jobs", (7, 7, 8, 7), {1: SinceTimestamp(1_766_000_000_000), 2: Offset(500), 3: "latest"}
+                ),
                 MAILS: TopicProgress("mails", (9, 9), {0: "earliest", 1: "earliest"}),
                 OLD: TopicProgress("old", (1, 2, 3), deleting=True),
             }

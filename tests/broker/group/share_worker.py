@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass, field
 
-from ottla.broker.group.share.progress import Work
-from ottla.broker.group.share.records import Start
+from ottla.broker.group.share.progress import StateChanges
+from ottla.broker.group.share.records import ShareStartPosition
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 
 from .worlds import GROUP, World
 
@@ -46,16 +46,16 @@ class Progress:
     """The stored progress of the group: the state epoch and the start of each partition."""
 
     world: World
-    stored: dict[TopicIdPartition, tuple[int, Start]] = field(default_factory=dict)
+    stored: dict[TopicIdPartition, tuple[int, ShareStartPosition]] = field(default_factory=dict)
     births: int = 0
 
-    def left(self, done: Work = Work()) -> Work:  # noqa: B008
+    def left(self, done: StateChanges = StateChanges()) -> StateChanges:  # noqa: B008
         """Note the finished work, and return the rest."""
-        left: list[Work] = []
+        left: list[StateChanges] = []
         self.world.carry_out(self.world.shard.share.done(GROUP, done, object(), left))
-        return left[0] if left else Work()
+        return left[0] if left else StateChanges()
 
-    def carry_out(self, work: Work) -> None:
+    def carry_out(self, work: StateChanges) -> None:
         for partition, epoch, start in work.make:
             if partition not in self.stored or self.stored[partition][0] < epoch:
                 self.stored[partition] = epoch, start
@@ -66,6 +66,6 @@ class Progress:
 
     def settle(self) -> None:
         """Do all work that is left."""
-        work = Work()
-        while (work := self.left(work)) != Work():
+        work = StateChanges()
+        while (work := self.left(work)) != StateChanges():
             self.carry_out(work)

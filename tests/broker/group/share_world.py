@@ -3,14 +3,14 @@
 import asyncio
 
 from ottla.broker.api.groups import GroupsApi
+from ottla.broker.errors import ApiError
 from ottla.broker.group.coordinator import GroupCoordinator
 from ottla.broker.group.internal_topic import INTERNAL_TOPIC
 from ottla.broker.group.outcome import GroupLimits
-from ottla.broker.queue.share_states import SharePartitionKey, ShareSummary, Start
-from ottla.broker.replication.replica import Refused
+from ottla.broker.queue.share_states import SharePartitionKey, ShareStartPosition, ShareSummary
 from ottla.log.model import Offset, TopicId
+from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import CreateTopicRequest
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
 from ...simulation.crashing_storage import SeededChance
@@ -20,16 +20,16 @@ GROUPS, JOBS, MAILS = TopicId("G" * 21 + "A"), TopicId("J" * 21 + "A"), TopicId(
 
 
 class StoredProgress:
-    """Stores progress as ShareStates demands. ``problem`` is the answer of a keeper that is not certain."""
+    """Stores progress as Persister demands. ``problem`` is the answer of a keeper that is not certain."""
 
     def __init__(self) -> None:
-        self.stored: dict[SharePartitionKey, tuple[int, Start]] = {}
+        self.stored: dict[SharePartitionKey, tuple[int, ShareStartPosition]] = {}
         self.asked = 0
-        self.problem: Refused | None = None
+        self.problem: ApiError | None = None
         self.open = asyncio.Event()
         self.open.set()
 
-    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: Start) -> None:
+    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
         await self._pass()
         if key not in self.stored or self.stored[key][0] < state_epoch:
             self.stored[key] = state_epoch, start
@@ -46,7 +46,7 @@ class StoredProgress:
 
     async def end(self, key: SharePartitionKey) -> Offset:
         if key.partition == 2:
-            raise Refused(ErrorCode.LEADER_NOT_AVAILABLE, "its leader is away")
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "its leader is away")
         return Offset(100)
 
     async def _pass(self) -> None:
@@ -55,7 +55,7 @@ class StoredProgress:
         if self.problem is not None:
             raise self.problem
 
-    def starts(self, group: str = "workers", topic_id: TopicId = JOBS) -> dict[int, Start]:
+    def starts(self, group: str = "workers", topic_id: TopicId = JOBS) -> dict[int, ShareStartPosition]:
         return {
             key.partition: start
             for key, (_, start) in sorted(self.stored.items())

@@ -15,7 +15,7 @@ from ottla.broker.group.streams.records import (
     StreamsTargetValue,
     TopologyValue,
 )
-from ottla.broker.group.streams.tasks import TaskId, Tasks
+from ottla.broker.group.streams.tasks import TaskId, TasksByRole
 from ottla.protocol.streams_groups import CopartitionGroup, StreamsTopic, Subtopology, Topology
 
 ONE, TWO, THREE = TaskId("0", 1), TaskId("0", 2), TaskId("1", 300)
@@ -38,7 +38,7 @@ STREAMS_RECORDS = [
     ),
     GroupRecord(GroupKey(TARGET, "g"), TargetValue(5)),
     GroupRecord(
-        MemberKey(TARGET_MEMBER, "g", "m"), StreamsTargetValue(Tasks(frozenset({ONE, THREE}), frozenset({TWO})))
+        MemberKey(TARGET_MEMBER, "g", "m"), StreamsTargetValue(TasksByRole(frozenset({ONE, THREE}), frozenset({TWO})))
     ),
     GroupRecord(
         MemberKey(CURRENT, "g", "m"),
@@ -46,8 +46,8 @@ STREAMS_RECORDS = [
             5,
             4,
             UNREVOKED,
-            Tasks(frozenset({ONE}), frozenset({THREE})),
-            Tasks(frozenset({TWO}), frozenset(), frozenset({THREE})),
+            TasksByRole(frozenset({ONE}), frozenset({THREE})),
+            TasksByRole(frozenset({TWO}), frozenset(), frozenset({THREE})),
             {ONE: 3, TWO: 4},
         ),
     ),

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ottla.broker.group.streams.tasks import NO_TASKS, Tasks, as_ids, tasks_of
+from ottla.broker.group.streams.tasks import NO_TASKS, TasksByRole, as_ids, tasks_of
 from ottla.protocol.streams_groups import (
     Endpoint,
     StreamsGroupHeartbeatRequest,
@@ -48,7 +48,7 @@ class Worker:
     endpoint: Endpoint | None = None
     instance_id: str | None = None
     epoch: int = 0
-    owned: Tasks = NO_TASKS
+    owned: TasksByRole = NO_TASKS
     endpoint_epoch: int = -1
     shuts_down: bool = False
 
@@ -82,7 +82,7 @@ class Worker:
         self.epoch, self.endpoint_epoch = answer.member_epoch, answer.endpoint_epoch
         if answer.active_tasks is not None:
             kinds = (answer.active_tasks, answer.standby_tasks, answer.warmup_tasks)
-            self.owned = Tasks(*(tasks_of(kind or ()) for kind in kinds))
+            self.owned = TasksByRole(*(tasks_of(kind or ()) for kind in kinds))
         return answer
 
     def leave(self, epoch: int = -1):

@@ -6,12 +6,9 @@ import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ottla.broker.group.classic_state import ClassicGroup, State
+from ottla.broker.group.classic_state import ClassicGroup, ClassicGroupState
 from ottla.broker.group.outcome import GroupLimits
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    CommitPartition,
-    ConsumerGroupHeartbeatRequest,
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     JoinGroupRequest,
     JoinGroupResponse,
@@ -19,10 +16,12 @@ from ottla.protocol.groups import (
     LeaveGroupRequest,
     LeavingMember,
     MemberAssignment,
-    OffsetCommitRequest,
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
+from ottla.protocol.error_codes import ErrorCode
 
 from .worlds import GROUP, World, topic_id
 
@@ -99,7 +98,7 @@ def test_two_members_rebalance_and_share(pair: Pair) -> None:
     assert pair.leader.leader == pair.leader.member_id
     assert [m.member_id for m in pair.leader.members] == [pair.leader.member_id, pair.other.member_id]
     assert pair.other.members == ()
-    assert group(pair.here).state is State.STABLE
+    assert group(pair.here).state is ClassicGroupState.STABLE
 
 
 def test_commits_are_fenced_by_the_generation(pair: Pair) -> None:
@@ -140,9 +139,9 @@ def test_who_leaves_is_gone_at_once_and_the_last_one_leaves_an_empty_group(pair:
     assert [left.error for left in answer.members] == [ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID]
     assert heartbeat(here, pair.leader.member_id, 2) is ErrorCode.REBALANCE_IN_PROGRESS
     here.ask(LeaveGroupRequest(GROUP, (LeavingMember(pair.leader.member_id),)))
-    assert (group(here).state, group(here).generation) == (State.EMPTY, 3)
+    assert (group(here).state, group(here).generation) == (ClassicGroupState.EMPTY, 3)
     here.failover(compact=True)
-    assert (group(here).state, group(here).generation) == (State.EMPTY, 3)
+    assert (group(here).state, group(here).generation) == (ClassicGroupState.EMPTY, 3)
 
 
 def test_a_failover_keeps_generation_members_and_assignments(pair: Pair) -> None:
@@ -396,8 +395,8 @@ class Members(RuleBasedStateMachine):
         assert found.generation >= self.generation
         self.generation = found.generation
         assert len(found.members) + len(found.pending) <= 4
-        assert (found.state is State.EMPTY) <= (not found.members)
-        assert (found.state is State.STABLE) <= (found.leader in found.members)
+        assert (found.state is ClassicGroupState.EMPTY) <= (not found.members)
+        assert (found.state is ClassicGroupState.STABLE) <= (found.leader in found.members)
         assert len(self.world.shard.timers) <= len(found.members) + len(found.pending) + 2
 
 

@@ -7,7 +7,7 @@ import pytest
 from ottla.broker.group.hosted import decode_batches, make_batch
 from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.broker.group.shard import Shard
+from ottla.broker.group.shard import GroupCoordinatorShard
 from ottla.log.batch.markers import Marker
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
@@ -33,7 +33,7 @@ class World:
         self.manager = manager_of(storage, self.clock)
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, CONFIG)
         self.cleaner = housekeeper_of(self.manager, storage, lambda log: log.log_end_offset, self.clock)
-        self.live = Shard(GroupLimits(), lambda name: None)
+        self.live = GroupCoordinatorShard(GroupLimits(), lambda name: None)
         self.written: list[tuple[int, int, int | None]] = []  # partition, offset (-1: deleted), transaction
         self.open: dict[int, int] = {}  # number of each producer's open transaction
         self.decided: set[int | None] = {None}  # the committed ones
@@ -78,7 +78,7 @@ class World:
         self.clock.seconds += 8
 
     def check(self) -> None:
-        successor = Shard(GroupLimits(), lambda name: None)
+        successor = GroupCoordinatorShard(GroupLimits(), lambda name: None)
         for record, at_ms in decode_batches(whole(self.log))[0]:
             successor.replay(record, at_ms)
         newest = {partition: offset for partition, offset, by in self.written if by in self.decided}

@@ -7,8 +7,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from ottla.broker.group.consumer_state import ConsumerGroupState
 from ottla.broker.group.records import UNREVOKED
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import CommitPartition, ConsumerGroupHeartbeatRequest, OffsetCommitRequest
 
 from .worlds import GROUP, Reader, World, as_topics, topic_id
 

@@ -9,31 +9,31 @@ from ottla.broker.api.groups import GroupsApi
 from ottla.broker.control.controller_channel import ControllerUnavailable
 from ottla.broker.coordinator import hosting
 from ottla.broker.coordinator.placement import partition_of
+from ottla.broker.errors import ApiError
 from ottla.broker.group import hosted
 from ottla.broker.group.coordinator import GroupCoordinator
 from ottla.broker.group.internal_topic import INTERNAL_TOPIC
-from ottla.broker.group.outcome import GroupLimits, GroupRefused, Outcome
+from ottla.broker.group.outcome import GroupLimits, GroupResult
 from ottla.broker.group.records import GroupRecord
 from ottla.broker.group.refusals import coordinator_error
-from ottla.broker.group.shard import Shard
+from ottla.broker.group.shard import GroupCoordinatorShard
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, ProducerId, TopicId
-from ottla.protocol.committed_offsets import TransactionOf
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.classic_groups import JoinGroupRequest, JoinGroupResponse, JoinProtocol
+from ottla.protocol.committed_offsets import (
     CommitPartition,
-    JoinGroupRequest,
-    JoinGroupResponse,
-    JoinProtocol,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetFetchRequest,
     OffsetFetchResponse,
     OffsetPartition,
+    TransactionOf,
 )
-from ottla.protocol.records import CreateTopicRequest, FetchPartition, ReplicaFetchRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 from ottla.raft.metadata.commands import FenceBroker
 
@@ -78,7 +78,7 @@ class Coordinating:
 
     async def loaded(self):
         while True:
-            with contextlib.suppress(GroupRefused):
+            with contextlib.suppress(ApiError):
                 return self.coordinator.shard_of(GROUP)
             await asyncio.sleep(0)
 
@@ -110,7 +110,7 @@ class Coordinating:
         shard, clock = await self.loaded(), self.broker.clock
         request = JoinGroupRequest(group, 10_000, 10_000, "", "place-1", "consumer", (JoinProtocol("range", b""),))
 
-        def decide(waiter: object) -> Outcome:
+        def decide(waiter: object) -> GroupResult:
             return shard.state.answer_classic(request, waiter, "m", clock.monotonic(), clock.now_ms())
 
         task = asyncio.create_task(shard.answer(request, decide))
@@ -156,7 +156,7 @@ async def test_a_deposed_coordinator_acknowledges_nothing(here: Coordinating) ->
     here.quorum.decide(FenceBroker(A, here.quorum.epochs[A]))
     await here.see()
     assert (await task).error is ErrorCode.NOT_COORDINATOR
-    with pytest.raises(GroupRefused) as refused:
+    with pytest.raises(ApiError) as refused:
         here.coordinator.shard_of(GROUP)
     assert refused.value.error is ErrorCode.NOT_COORDINATOR
 
@@ -205,7 +205,7 @@ async def test_a_group_that_is_being_read_is_not_answered_yet(here: Coordinating
     await task
     here.broker.executor.free.clear()
     fresh = Coordinating(here.quorum, here.broker)
-    with pytest.raises(GroupRefused) as refused:
+    with pytest.raises(ApiError) as refused:
         fresh.coordinator.shard_of(GROUP)
     assert refused.value.error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     await here.broker.release()
@@ -220,16 +220,16 @@ async def test_groups_that_could_not_be_read_are_read_again(
     task = await here.commit(9)
     here.followers_fetch()
     await task
-    fresh, replay, tries = Coordinating(here.quorum, here.broker), Shard.replay, 0
+    fresh, replay, tries = Coordinating(here.quorum, here.broker), GroupCoordinatorShard.replay, 0
 
-    def stumbles(shard: Shard, record: GroupRecord, written_ms: int) -> None:
+    def stumbles(shard: GroupCoordinatorShard, record: GroupRecord, written_ms: int) -> None:
         nonlocal tries
         tries += 1
         if tries == 1:
             raise KeyError("a record that this release does not understand")
         replay(shard, record, written_ms)
 
-    monkeypatch.setattr(Shard, "replay", stumbles)
+    monkeypatch.setattr(GroupCoordinatorShard, "replay", stumbles)
     monkeypatch.setattr(hosting, "LOOK_S", 0.0)
     async with asyncio.timeout(120):
         assert (await (await fresh.fetch())).partitions[0].offset == 9
@@ -262,7 +262,7 @@ async def test_a_commit_that_nobody_follows_is_given_up(here: Coordinating) -> N
 
 
 async def test_groups_have_names(here: Coordinating) -> None:
-    with pytest.raises(GroupRefused) as refused:
+    with pytest.raises(ApiError) as refused:
         here.coordinator.shard_of("")
     assert refused.value.error is ErrorCode.INVALID_GROUP_ID
     assert partition_of(GROUP, 1) == 0
@@ -286,7 +286,7 @@ async def test_a_coordinator_that_finishes_sends_on_who_waits_and_answers_what_i
     assert not committing.done()
     here.followers_fetch()
     assert (await committing).error is ErrorCode.NONE
-    with pytest.raises(GroupRefused) as refused:
+    with pytest.raises(ApiError) as refused:
         here.coordinator.shard_of(GROUP)
     assert refused.value.error is ErrorCode.NOT_COORDINATOR
 
@@ -350,13 +350,13 @@ def test_an_append_that_is_refused_means_to_a_groups_client(append: ErrorCode, t
 
 async def test_a_deadline_that_fails_holds_up_no_other(here: Coordinating, monkeypatch: pytest.MonkeyPatch) -> None:
     broken, waiting = await here.join("broken"), await here.join()
-    expire = Shard.expire
+    expire = GroupCoordinatorShard.expire
 
-    def fail_for_one(shard: Shard, key: tuple[str, str, str], now_s: float, now_ms: int) -> Outcome:
+    def fail_for_one(shard: GroupCoordinatorShard, key: tuple[str, str, str], now_s: float, now_ms: int) -> GroupResult:
         assert key[1] != "broken", "a bug of ours"
         return expire(shard, key, now_s, now_ms)
 
-    monkeypatch.setattr(Shard, "expire", fail_for_one)
+    monkeypatch.setattr(GroupCoordinatorShard, "expire", fail_for_one)
     here.broker.clock.seconds += GroupLimits().initial_delay_s
     while not waiting.done():
         here.followers_fetch()

@@ -9,24 +9,21 @@ import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ottla.broker.group.classic_state import ClassicGroup, State
+from ottla.broker.group.classic_state import ClassicGroup, ClassicGroupState
 from ottla.broker.group.consumer_state import ConsumerGroupState
 from ottla.broker.group.outcome import GroupLimits
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    CommitPartition,
-    ConsumerGroupHeartbeatRequest,
+from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     JoinGroupRequest,
     JoinProtocol,
     LeaveGroupRequest,
     LeavingMember,
-    OffsetCommitRequest,
-    OffsetDeleteRequest,
-    OffsetPartition,
     SyncGroupRequest,
 )
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetPartition
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
+from ottla.protocol.error_codes import ErrorCode
 
 from .classic_reader import GIVEN, IN, OUT, ClassicReader
 from .worlds import GROUP, Reader, World, topic_id
@@ -208,7 +205,7 @@ def classic_group(here: World) -> ClassicGroup:
 def settled_classics(here: World, *names: str, assignor: str = "cooperative-sticky") -> list[ClassicReader]:
     readers = [ClassicReader(here, name, assignor) for name in names]
     settle(*readers)
-    assert classic_group(here).state is State.STABLE
+    assert classic_group(here).state is ClassicGroupState.STABLE
     return readers
 
 
@@ -234,7 +231,7 @@ def test_a_group_changes_over_member_by_member_and_back_and_works_all_the_time(a
     swap(1, lambda: ClassicReader(here, "b", assignor))
     here.wait(1)
     settle(*readers)
-    assert classic_group(here).state is State.STABLE
+    assert classic_group(here).state is ClassicGroupState.STABLE
     assert sorted(len(works_on(reader)) for reader in readers) == [3, 3]
 
 
@@ -385,7 +382,7 @@ def test_a_static_member_changes_over_by_its_restart() -> None:
     assert new.beat() in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_INSTANCE_ID)
     here.wait(1)
     settle(back, other)
-    assert classic_group(here).state is State.STABLE
+    assert classic_group(here).state is ClassicGroupState.STABLE
     assert sorted(len(works_on(reader)) for reader in (back, other)) == [3, 3]
 
 
@@ -401,7 +398,7 @@ def test_a_classic_group_stays_one_where_that_is_the_policy(limits: dict[str, ob
     here = world(**limits)
     settled_classics(here, "a", "b")
     assert Reader(here, "new").beat() is error
-    assert classic_group(here).state is State.STABLE
+    assert classic_group(here).state is ClassicGroupState.STABLE
 
 
 def test_a_consumer_group_takes_no_classic_members_where_that_is_the_policy() -> None:
@@ -445,9 +442,9 @@ def test_a_downgrade_that_a_coordinator_did_not_finish_is_finished_by_the_next()
     assert consumer_group(here).epoch == first.generation == second.generation, "all is ready for it"
     here.failover()
     here.wait(0)
-    assert classic_group(here).state is State.PREPARING
+    assert classic_group(here).state is ClassicGroupState.PREPARING
     here.failover(compact=True)  # the rebalance that follows begins again
-    assert classic_group(here).state is State.PREPARING
+    assert classic_group(here).state is ClassicGroupState.PREPARING
     settle(first, second)
     assert sorted(len(works_on(reader)) for reader in (first, second)) == [3, 3]
 
@@ -482,7 +479,7 @@ def test_a_member_that_was_silent_while_its_group_changed_back_joins_again() -> 
     for _ in range(50):
         here.wait(1)
         first.step()
-    assert classic_group(here).state is State.STABLE
+    assert classic_group(here).state is ClassicGroupState.STABLE
     assert new.beat() is ErrorCode.UNKNOWN_MEMBER_ID
     settle(new, first)
     assert {len(new.owned), len(first.owned)} == {3}
@@ -590,7 +587,7 @@ def test_the_deadline_of_one_that_left_the_mixed_group_is_nobodys_in_the_classic
     settle(first, second)
     here.wait(1)
     settle(first, second)
-    assert classic_group(here).state is State.STABLE
+    assert classic_group(here).state is ClassicGroupState.STABLE
     for _ in range(3):
         here.wait(6)
         settle(first, second, rounds=1)
@@ -599,6 +596,6 @@ def test_the_deadline_of_one_that_left_the_mixed_group_is_nobodys_in_the_classic
         for reader in (late, first, second):
             if reader.phase != "joined":
                 reader.step()
-    assert classic_group(here).state is State.COMPLETING
+    assert classic_group(here).state is ClassicGroupState.COMPLETING
     here.wait(2)  # of the twenty seconds that they have, and all seconds of an absent member
     assert len(classic_group(here).members) == 3

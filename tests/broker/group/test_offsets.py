@@ -2,20 +2,18 @@
 
 import pytest
 
-from ottla.broker.group.outcome import GroupLimits, GroupRefused, Outcome
+from ottla.broker.errors import ApiError
+from ottla.broker.group.outcome import GroupLimits, GroupResult
 from ottla.log.model import LeaderEpoch
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol, MemberAssignment, SyncGroupRequest
+from ottla.protocol.committed_offsets import (
     CommitPartition,
-    JoinGroupRequest,
-    JoinProtocol,
-    MemberAssignment,
     OffsetCommitRequest,
     OffsetDeleteRequest,
     OffsetFetchRequest,
     OffsetPartition,
-    SyncGroupRequest,
 )
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.subscriptions import MemberSubscription, encode_subscription
 
 from .worlds import GROUP, Reader, World, topic_id
@@ -39,7 +37,7 @@ def committed(here: World, *wheres: tuple[str, int]) -> dict[tuple[str, int], in
 
 def sweep(here: World) -> None:
     for group_id in here.shard.all_ids():
-        here.carry_out(Outcome(here.shard.sweep(group_id, here.now_ms)))
+        here.carry_out(GroupResult(here.shard.sweep(group_id, here.now_ms)))
 
 
 def test_the_last_commit_is_what_is_fetched_after_a_failover_too(here: World) -> None:
@@ -87,11 +85,11 @@ def test_what_members_read_is_not_deleted_nor_is_their_group(here: World) -> Non
     reader.beat()
     answer = here.ask(OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0), OffsetPartition("u", 0))))
     assert [result.error for result in answer.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
-    with pytest.raises(GroupRefused) as refused:
+    with pytest.raises(ApiError) as refused:
         here.shard.delete(GROUP)
     assert refused.value.error is ErrorCode.NON_EMPTY_GROUP
     reader.leave()
-    here.carry_out(Outcome(here.shard.delete(GROUP)))
+    here.carry_out(GroupResult(here.shard.delete(GROUP)))
     for compact in (False, True):
         here.failover(compact=compact)
         assert here.shard.all_ids() == []

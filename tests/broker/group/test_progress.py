@@ -8,7 +8,7 @@ from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.group.progress import GroupProgress, progress_of
 from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
 from ottla.broker.group.streams.state import StreamsGroupState
-from ottla.broker.group.streams.tasks import Tasks
+from ottla.broker.group.streams.tasks import TasksByRole
 from ottla.log.model import Offset, TopicId, TopicPartition
 from ottla.protocol.subscriptions import encode_assignment
 
@@ -55,6 +55,6 @@ def test_members_of_a_streams_group_have_the_source_partitions_of_their_active_t
     made, group = table(), StreamsGroupState("g")
     made.groups["g"] = group
     group.topology = SimpleNamespace(subtopologies=[SimpleNamespace(subtopology_id="0", sources=("t",))])
-    tasks = Tasks(active=frozenset({("0", 1)}), standby=frozenset({("0", 2)}))
+    tasks = TasksByRole(active=frozenset({("0", 1)}), standby=frozenset({("0", 2)}))
     group.members["a"] = SimpleNamespace(current=SimpleNamespace(assigned=tasks))
     assert progress_of([made], 1, 100) == [GroupProgress("g", 1, {}, frozenset({("t", 1)}))]

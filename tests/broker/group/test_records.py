@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.broker.coordinator.placement import partition_of
-from ottla.broker.coordinator.record_wire import BadRecord
+from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
 from ottla.broker.group.record_codec import decode_record, encode_key, encode_value
 from ottla.broker.group.records import (
     CONSUMER_GROUP,
@@ -114,7 +114,7 @@ def test_what_is_written_of_share_and_streams_groups_is_read_back(record: GroupR
 
 @given(st.binary(max_size=60), st.binary(max_size=60))
 def test_any_bytes_are_a_record_or_refused(key: bytes, value: bytes) -> None:
-    with contextlib.suppress(BadRecord):
+    with contextlib.suppress(BadCoordinatorRecord):
         decode_record(key, value)
 
 
@@ -139,7 +139,7 @@ def test_progress_of_which_something_is_missing_is_refused() -> None:
     """Kafka writes progress without state epochs, and for single partitions."""
     key, topic = bytes.fromhex("000f 0001 67"), "69a69a69a69a69a69a69a69a69a69a68 02 61"
     for made in (f"02 {topic} 02 00000000 00", f"02 {topic} 02 00000001 01 e807 05 02 00000007"):
-        with pytest.raises(BadRecord):
+        with pytest.raises(BadCoordinatorRecord):
             decode_record(key, bytes.fromhex(f"0000 01 {made} 01 00"))
 
 

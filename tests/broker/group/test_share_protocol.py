@@ -4,22 +4,23 @@ import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ottla.broker.group.outcome import GroupLimits, GroupRefused
+from ottla.broker.errors import ApiError
+from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.group.share import assignor
 from ottla.broker.group.share.assignor import assign
 from ottla.broker.group.share.heartbeat import check_request
-from ottla.broker.group.share.progress import Work, begin, note_done, seek, work_of
-from ottla.broker.group.share.state import Decision, ShareGroupState
-from ottla.broker.queue.share_states import Since
+from ottla.broker.group.share.progress import StateChanges, begin, note_done, seek, work_of
+from ottla.broker.group.share.state import ShareGroupDecision, ShareGroupState
+from ottla.broker.queue.share_states import SinceTimestamp
 from ottla.log.model import Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.queues import OpenQueueRequest
+from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
-    OpenQueueRequest,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
+    ShareStart,
 )
-from ottla.protocol.share_groups import ShareStart
 
 from .share_worker import Progress, Worker
 from .worlds import GROUP, Reader, World, topic_id
@@ -85,7 +86,7 @@ class Groups(RuleBasedStateMachine):
     def upkeep(self, crash: bool, some: int) -> None:
         """Do some of the work. With ``crash``, it is not noted."""
         left = self.progress.left()
-        done = Work(left.make[some:], left.remove[some:])
+        done = StateChanges(left.make[some:], left.remove[some:])
         self.progress.carry_out(done)
         if not crash:
             self.progress.left(done)
@@ -145,7 +146,7 @@ TestGroups.settings = settings(max_examples=60, stateful_step_count=40)
     ],
 )
 def test_what_no_member_can_say_is_refused(request_: ShareGroupHeartbeatRequest) -> None:
-    with pytest.raises(GroupRefused) as refused:
+    with pytest.raises(ApiError) as refused:
         check_request(request_)
     assert refused.value.error is ErrorCode.INVALID_REQUEST
 
@@ -218,8 +219,8 @@ def test_a_duration_counts_from_the_decision_on() -> None:
     here.ask(OpenQueueRequest(GROUP, ("u",), "by_duration:P365000D"))
     progress.settle()
     began, ages_ago = (start for _, (_, start) in sorted(progress.stored.items()))
-    assert began == Since(here.now_ms - 60_000)
-    assert ages_ago == Since(0)
+    assert began == SinceTimestamp(here.now_ms - 60_000)
+    assert ages_ago == SinceTimestamp(0)
 
 
 def test_progress_that_was_removed_only_in_part_is_still_known() -> None:
@@ -231,8 +232,8 @@ def test_progress_that_was_removed_only_in_part_is_still_known() -> None:
     here.sweep(GROUP)
     left = progress.left()
     assert len(left.remove) == 2
-    assert progress.left(Work(remove=left.remove[:1])) == left
-    assert progress.left(left) == Work()
+    assert progress.left(StateChanges(remove=left.remove[:1])) == left
+    assert progress.left(left) == StateChanges()
 
 
 def test_nothing_is_decided_before_the_last_decision_is_carried_out() -> None:
@@ -252,7 +253,7 @@ def test_nothing_is_decided_before_the_last_decision_is_carried_out() -> None:
 
 def test_progress_that_was_stored_does_not_settle_what_began_later() -> None:
     t = topic_id("t")
-    decision = Decision(ShareGroupState(GROUP))
+    decision = ShareGroupDecision(ShareGroupState(GROUP))
     begin(decision, ["t"], lambda name: (t, 2), "latest", 1_000)
     work = work_of(decision.group)
     seek(decision, t, {0: Offset(5)})

@@ -6,30 +6,25 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 from msgspec.structs import replace
 
+from ottla.broker.errors import ApiError
 from ottla.broker.group.share import service, upkeep
-from ottla.broker.replication.replica import Refused
 from ottla.log.model import TopicId
+from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetPartition
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, TopicPartitions
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.group_admin import DeleteGroupsRequest, DeleteGroupsResponse, ListGroupsRequest
+from ottla.protocol.queues import OpenQueueRequest
+from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
-    CommitPartition,
-    ConsumerGroupHeartbeatRequest,
-    DeleteGroupsRequest,
-    DeleteGroupsResponse,
     DeleteShareOffsetsRequest,
     DescribeShareOffsetsRequest,
-    JoinGroupRequest,
-    JoinProtocol,
-    ListGroupsRequest,
-    OffsetCommitRequest,
-    OffsetPartition,
-    OpenQueueRequest,
+    SharedPartitions,
     ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
     ShareGroupHeartbeatRequest,
-    TopicPartitions,
+    ShareStart,
 )
-from ottla.protocol.share_groups import SharedPartitions, ShareStart
 from ottla.raft.metadata.commands import CreatePartitions, DeleteTopic
 
 from .share_world import JOBS, MAILS, Sharing, sharing
@@ -76,7 +71,7 @@ async def test_progress_in_new_partitions_begins_at_their_first_record(here: Sha
 
 
 async def test_storing_is_repeated_until_it_succeeds(here: Sharing) -> None:
-    here.progress.problem = Refused(ErrorCode.NOT_COORDINATOR, "the keeper moves")
+    here.progress.problem = ApiError(ErrorCode.NOT_COORDINATOR, "the keeper moves")
     opening = asyncio.create_task(here.ask(OPEN))
     await until(lambda: here.progress.asked >= 9)
     assert not opening.done()
@@ -198,7 +193,7 @@ async def test_a_member_gets_its_partitions_with_the_first_answer(here: Sharing)
 
 async def test_a_member_joins_even_if_progress_cannot_be_stored(here: Sharing, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "JOIN_S", 0.0)
-    here.progress.problem = Refused(ErrorCode.NOT_COORDINATOR, "the keeper moves")
+    here.progress.problem = ApiError(ErrorCode.NOT_COORDINATOR, "the keeper moves")
     joined = await here.ask(JOIN)
     assert (joined.error, joined.assignment) == (ErrorCode.NONE, ())
     here.progress.problem = None

@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given, strategies as st
 
 from ottla.broker.group.streams.assignor import assign
-from ottla.broker.group.streams.tasks import TaskId, Tasks
+from ottla.broker.group.streams.tasks import TaskId, TasksByRole
 
 MEMBERS = [f"m{n}" for n in range(8)]
 members = st.dictionaries(st.sampled_from(MEMBERS), st.sampled_from(["p", "q", "r"]), min_size=1)
@@ -13,14 +13,14 @@ counts = st.fixed_dictionaries({"0": st.integers(1, 9), "1": st.integers(0, 9)})
 standbys = st.integers(0, 3)
 
 
-def of_processes(target: dict[str, Tasks], processes: dict[str, str]) -> dict[str, list[Tasks]]:
-    found: dict[str, list[Tasks]] = {}
+def of_processes(target: dict[str, TasksByRole], processes: dict[str, str]) -> dict[str, list[TasksByRole]]:
+    found: dict[str, list[TasksByRole]] = {}
     for member, tasks in target.items():
         found.setdefault(processes[member], []).append(tasks)
     return found
 
 
-def check(target: dict[str, Tasks], processes: dict[str, str], counts: dict[str, int], standbys: int) -> None:
+def check(target: dict[str, TasksByRole], processes: dict[str, str], counts: dict[str, int], standbys: int) -> None:
     assert set(target) == set(processes)
     active = sorted(task for tasks in target.values() for task in tasks.active)
     assert active == [TaskId(name, number) for name in sorted(counts) for number in range(counts[name])]

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.group.outcome import GroupRefused
-from ottla.broker.group.streams.plan import Plan, make_plan
+from ottla.broker.errors import ApiError
+from ottla.broker.group.streams.plan import ConfiguredTopology, make_plan
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.streams_groups import (
     INCORRECTLY_PARTITIONED_TOPICS,
@@ -32,12 +32,12 @@ JOIN = Topology(
 )
 
 
-def plan(topology: Topology, **topics: int) -> Plan:
+def plan(topology: Topology, **topics: int) -> ConfiguredTopology:
     present = {name: (topic_id(name), partitions) for name, partitions in topics.items()}
     return make_plan(topology, present.get)
 
 
-def created(found: Plan) -> dict[str, int]:
+def created(found: ConfiguredTopology) -> dict[str, int]:
     return {topic.name: topic.partitions for topic in found.missing}
 
 
@@ -105,7 +105,7 @@ def test_wrong_numbers_of_partitions_are_named(topology: Topology, topics: dict[
 
 def test_a_loop_without_a_source_is_refused() -> None:
     loop = Topology(0, (Subtopology("0", (), ("right",), (LEFT,)), Subtopology("1", (), ("left",), (RIGHT,))))
-    with pytest.raises(GroupRefused, match="left, right") as refused:
+    with pytest.raises(ApiError, match="left, right") as refused:
         plan(loop)
     assert refused.value.error is ErrorCode.STREAMS_INVALID_TOPOLOGY
 

@@ -10,8 +10,9 @@ from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.group.streams.records import UNREVOKED
 from ottla.broker.group.streams.state import StreamsGroupState
 from ottla.broker.group.streams.tasks import NO_TASKS, TaskId
+from ottla.protocol.classic_groups import JoinGroupRequest
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import CommitPartition, JoinGroupRequest, OffsetCommitRequest
 from ottla.protocol.streams_groups import (
     ASSIGNMENT_DELAYED,
     MISSING_INTERNAL_TOPICS,

@@ -2,19 +2,18 @@
 
 import pytest
 
-from ottla.broker.group.outcome import GroupLimits, Outcome
+from ottla.broker.group.outcome import GroupLimits, GroupResult
 from ottla.log.model import ProducerId
-from ottla.protocol.committed_offsets import TransactionOf
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol
+from ottla.protocol.committed_offsets import (
     CommitPartition,
-    JoinGroupRequest,
-    JoinProtocol,
     OffsetCommitRequest,
     OffsetDeleteRequest,
     OffsetFetchRequest,
     OffsetPartition,
+    TransactionOf,
 )
+from ottla.protocol.error_codes import ErrorCode
 
 from .worlds import GROUP, Reader, World, topic_id
 
@@ -113,7 +112,7 @@ def test_a_classic_group_in_a_rebalance_takes_commits_of_its_generation(here: Wo
 
 
 def sweep(here: World) -> None:
-    here.carry_out(Outcome(here.shard.sweep(GROUP, here.now_ms)))
+    here.carry_out(GroupResult(here.shard.sweep(GROUP, here.now_ms)))
 
 
 def test_nothing_expires_while_a_transaction_is_open(here: World) -> None:
@@ -140,7 +139,7 @@ def test_a_group_with_nothing_but_pending_offsets_exists(here: World) -> None:
 def test_a_deletion_ends_pending_offsets_too(here: World, end: str) -> None:
     commit(here, 7)
     if end == "group deleted":
-        here.carry_out(Outcome(here.shard.delete(GROUP)))
+        here.carry_out(GroupResult(here.shard.delete(GROUP)))
     elif end == "offset deleted":
         here.ask(OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0),)))
     else:

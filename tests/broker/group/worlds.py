@@ -5,24 +5,21 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.broker.group.outcome import GroupLimits, GroupRefused, Outcome
+from ottla.broker.errors import ApiError
+from ottla.broker.group.outcome import GroupLimits, GroupResult
 from ottla.broker.group.record_codec import decode_record, encode_key, encode_value
-from ottla.broker.group.shard import Shard
+from ottla.broker.group.shard import GroupCoordinatorShard
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, ProducerId, TopicId, TopicIdPartition
-from ottla.protocol.groups import (
-    AlterShareOffsetsRequest,
+from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest
+from ottla.protocol.consumer_groups import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
-    DeleteShareOffsetsRequest,
-    OffsetCommitRequest,
-    OffsetDeleteRequest,
-    OffsetFetchRequest,
-    OpenQueueRequest,
-    ShareGroupHeartbeatRequest,
-    StreamsGroupHeartbeatRequest,
     TopicPartitions,
 )
+from ottla.protocol.queues import OpenQueueRequest
+from ottla.protocol.share_groups import AlterShareOffsetsRequest, DeleteShareOffsetsRequest, ShareGroupHeartbeatRequest
+from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
 from ottla.protocol.topic_patterns import matching
 
 GROUP = "g"
@@ -47,8 +44,10 @@ class World:
         self.shard = self._new()
         self._ids = 0
 
-    def _new(self) -> Shard:
-        return Shard(self.limits, lambda name: self.topics.get(name), lambda pattern: matching(pattern, self.topics))
+    def _new(self) -> GroupCoordinatorShard:
+        return GroupCoordinatorShard(
+            self.limits, lambda name: self.topics.get(name), lambda pattern: matching(pattern, self.topics)
+        )
 
     @property
     def now_ms(self) -> int:
@@ -56,7 +55,7 @@ class World:
 
     # --- requests and events ------------------------------------------------------------------------------------------
 
-    def carry_out(self, outcome: Outcome) -> None:
+    def carry_out(self, outcome: GroupResult) -> None:
         for record in outcome.records:
             value = None if record.value is None else encode_value(record.value)
             self.log.append((encode_key(record.key), value, record.producer))
@@ -79,11 +78,11 @@ class World:
         new_id = f"member-{self._ids}"
         try:
             self.carry_out(self._decide(request, waiter, new_id))
-        except GroupRefused as refused:
+        except ApiError as refused:
             return refused.error
         return self.answers.get(waiter)
 
-    def _decide(self, request, waiter: object, new_id: str) -> Outcome:
+    def _decide(self, request, waiter: object, new_id: str) -> GroupResult:
         match request:
             case OffsetCommitRequest():
                 return self.shard.commit(request, waiter, self.now_s, self.now_ms)
@@ -114,7 +113,7 @@ class World:
         self.now_s = until_s
 
     def sweep(self, group_id: str) -> None:
-        self.carry_out(Outcome(self.shard.sweep(group_id, self.now_ms)))
+        self.carry_out(GroupResult(self.shard.sweep(group_id, self.now_ms)))
 
     def topics_changed(self) -> None:
         self.shard.topics_version += 1

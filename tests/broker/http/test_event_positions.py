@@ -10,7 +10,7 @@ from aiohttp.test_utils import TestServer, make_mocked_request
 
 from ottla.broker.http.logins.routes import ROUTES
 from ottla.broker.http.memory import within_budget
-from ottla.broker.http.records import RecordsDoor
+from ottla.broker.http.records import RecordHandlers
 from ottla.client.client import connect
 from ottla.connect.workers.rest.problems import problems
 from ottla.log.environment.clock import SystemClock
@@ -63,7 +63,7 @@ async def test_an_id_is_stale_although_the_new_log_has_grown_past_it(tmp_path, m
     async with served(tmp_path) as (node, _), FakeCluster() as cluster:
         topic = cluster.create("t")
         fill(topic, 0, 10)
-        door = RecordsDoor(lambda: connect(cluster.servers), "c", SystemClock(), lambda: 3)
+        door = RecordHandlers(lambda: connect(cluster.servers), "c", SystemClock(), lambda: 3)
         app = web.Application(middlewares=[within_budget(node.budgets.memory, 60)])
         app.router.add_get("/v1/topics/{topic}/records", door.consume)
         async with TestServer(app) as server, aiohttp.ClientSession() as session:

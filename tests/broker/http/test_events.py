@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.broker.http import events, records
-from ottla.broker.http.event_ids import BadEventId, Position, id_of_partition, id_of_positions, positions_of
+from ottla.broker.http.event_ids import BadEventId, EventPosition, id_of_partition, id_of_positions, positions_of
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
@@ -77,28 +77,28 @@ def send(cluster: LocalCluster, numbers: range, *, partitions: int = 3) -> None:
 
 
 OFFSETS = st.integers(0, 1 << 62)
-POSITIONS = st.builds(Position, OFFSETS, st.none() | st.integers(0, 2**31 - 1), st.just(False)) | OFFSETS.map(
-    lambda offset: Position(offset, waits=True)
+POSITIONS = st.builds(EventPosition, OFFSETS, st.none() | st.integers(0, 2**31 - 1), st.just(False)) | OFFSETS.map(
+    lambda offset: EventPosition(offset, waits=True)
 )
 
 
 @given(st.dictionaries(st.integers(0, 40), POSITIONS, max_size=20), st.integers(41, 500))
-def test_positions_come_back(positions: dict[int, Position], count: int) -> None:
+def test_positions_come_back(positions: dict[int, EventPosition], count: int) -> None:
     assert positions_of(id_of_positions("t", positions), "t", None, count) == positions
     for number, position in positions.items():
         assert positions_of(id_of_partition("t", number, position), "t", number, count) == {number: position}
 
 
 def test_ids_of_released_nodes_are_accepted_and_sent_below_level_3() -> None:
-    assert id_of_positions("t", {0: Position(300, 4), 2: Position(0)}, states=False) == "~5H-QQ60CAAE"
-    assert "." not in id_of_partition("t", 1, Position(8, 4), states=False)
-    assert positions_of("~5H-QQ60CAAE", "t", None, 3) == {0: Position(300), 2: Position(0)}
-    assert positions_of("1:7", "t", 1, 3) == {1: Position(8)}
+    assert id_of_positions("t", {0: EventPosition(300, 4), 2: EventPosition(0)}, states=False) == "~5H-QQ60CAAE"
+    assert "." not in id_of_partition("t", 1, EventPosition(8, 4), states=False)
+    assert positions_of("~5H-QQ60CAAE", "t", None, 3) == {0: EventPosition(300), 2: EventPosition(0)}
+    assert positions_of("1:7", "t", 1, 3) == {1: EventPosition(8)}
 
 
 def test_an_id_stays_small() -> None:
-    assert len(id_of_positions("t", dict.fromkeys(range(6), Position(1_000_000, 5)))) < 50
-    assert len(id_of_positions("t", dict.fromkeys(range(500), Position(10**9, 1000)))) < 5_000
+    assert len(id_of_positions("t", dict.fromkeys(range(6), EventPosition(1_000_000, 5)))) < 50
+    assert len(id_of_positions("t", dict.fromkeys(range(500), EventPosition(10**9, 1000)))) < 5_000
 
 
 @given(st.text(max_size=30) | st.binary(max_size=30).map(lambda data: "~" + data.hex()), st.none() | st.integers(0, 3))
@@ -228,7 +228,7 @@ def test_a_refused_reconnect_lets_a_browser_return(ottla_cluster: LocalCluster, 
 
 def test_an_id_that_is_none_is_a_problem(ottla_cluster: LocalCluster) -> None:
     send(ottla_cluster, range(3))
-    other = id_of_positions("another topic", {0: Position(1)})
+    other = id_of_positions("another topic", {0: EventPosition(1)})
     (event,) = stream(ottla_cluster, "limit=1")
     for query, identity in (
         ("", "yesterday"),
@@ -237,7 +237,7 @@ def test_an_id_that_is_none_is_a_problem(ottla_cluster: LocalCluster) -> None:
         ("", other),
         ("", event.identity[:-3]),
         ("partition=1", event.identity),
-        ("partition=1", id_of_partition("t", 2, Position(6))),
+        ("partition=1", id_of_partition("t", 2, EventPosition(6))),
         ("partition=1", "1:" + "9" * 19),
     ):
         headers = {**EVENTS, "Last-Event-ID": identity}

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.broker.group.progress import GroupProgress
 from ottla.broker.http import group_lag, group_metrics
-from ottla.broker.http.group_lag import GroupFigures, figures_of
+from ottla.broker.http.group_lag import GroupLagSample, figures_of
 from ottla.broker.http.group_metrics import GroupMetrics
 from ottla.broker.observability.metrics import Metrics
 from ottla.client import sync
@@ -22,7 +22,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.log.environment.clock import SystemClock
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import EARLIEST, ListOffsetsRequest, OffsetResult
+from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, OffsetResult
 
 LAG, MEMBERS = "kafka_consumergroup_lag_sum", "kafka_consumergroup_members"
 GROUPS = [f"group-{number}" for number in range(12)]
@@ -183,7 +183,9 @@ class Measured:
     def __init__(self) -> None:
         self.clock = Clock()
         self.times = 0
-        self.answer: Mapping[str, GroupFigures] | None = {"g": GroupFigures(1, {("t", 0): Offset(3)}, {("t", 0): 7})}
+        self.answer: Mapping[str, GroupLagSample] | None = {
+            "g": GroupLagSample(1, {("t", 0): Offset(3)}, {("t", 0): 7})
+        }
         self.may_end = asyncio.Event()
         self.may_end.set()
         self.coordinated = {"g"}
@@ -191,7 +193,7 @@ class Measured:
         self._all = Metrics()
         self._all.registry.register(self.metrics)
 
-    async def _measure(self) -> Mapping[str, GroupFigures] | None:
+    async def _measure(self) -> Mapping[str, GroupLagSample] | None:
         self.times += 1
         await self.may_end.wait()
         return self.answer

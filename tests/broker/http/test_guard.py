@@ -9,7 +9,7 @@ import uvloop
 from aiohttp import web
 
 from ottla.broker.http import guard as guard_module
-from ottla.broker.http.guard import Guard, note_speech
+from ottla.broker.http.guard import ConnectionLimiter, note_speech
 from ottla.raft.peers.proved import has_proved
 
 
@@ -17,7 +17,7 @@ class Gate:
     """A server behind the guard."""
 
     def __init__(self, *, connections_max: int = 2, handshake_s: float = 60, **more: Any) -> None:
-        self.guard: Guard | None = None
+        self.guard: ConnectionLimiter | None = None
         self.app = web.Application(middlewares=[note_speech(lambda: self.guard)])
         self.app.router.add_get("/internal/node", self.be_node)
         self.app.router.add_get("/{tail:.*}", self.hello)
@@ -34,7 +34,7 @@ class Gate:
     async def __aenter__(self) -> "Gate":
         self.runner = web.AppRunner(self.app, access_log=None, shutdown_timeout=0.1)
         await self.runner.setup()
-        self.guard = Guard(self.runner.server, **self.limits)
+        self.guard = ConnectionLimiter(self.runner.server, **self.limits)
         self.listener = await asyncio.get_running_loop().create_server(self.guard, "127.0.0.1", 0)
         self.port = self.listener.sockets[0].getsockname()[1]
         return self

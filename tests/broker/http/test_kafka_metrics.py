@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from ottla.broker.observability.kafka_names import FAMILIES, Page
+from ottla.broker.observability.kafka_names import FAMILIES, MetricsPage
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
@@ -85,7 +85,7 @@ def test_unknown_parameters_are_refused(servers: LocalCluster) -> None:
 
 
 def test_offsets_are_integers_and_text_stays_text() -> None:
-    page = Page()
+    page = MetricsPage()
     page.add("kafka_consumergroup_current_offset", 2**63 - 1, consumergroup='a"b\\c\nd', topic="t", partition=0)
     assert page.encode().decode().splitlines()[2] == (
         r'kafka_consumergroup_current_offset{consumergroup="a\"b\\c\nd",topic="t",partition="0"} 9223372036854775807'
@@ -94,7 +94,7 @@ def test_offsets_are_integers_and_text_stays_text() -> None:
 
 def test_too_many_lines_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.broker.observability.kafka_names.SERIES_MAX", 3)
-    page = Page()
+    page = MetricsPage()
     for number in range(5):
         page.add("kafka_topic_partitions", 1, topic=f"t{number}")
     lines = page.encode().decode().splitlines()

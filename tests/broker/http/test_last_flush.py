@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from ottla.broker.http.dead_letters import DeadLetters
-from ottla.broker.http.records import RecordsDoor
+from ottla.broker.http.dead_letters import DeadLetterWriter
+from ottla.broker.http.records import RecordHandlers
 from ottla.client import OttlaError, connect
 from ottla.client.testing import cluster
 from ottla.log.environment.clock import SystemClock
@@ -15,8 +15,8 @@ SECONDS_MAX = 15  # half the delivery timeout
 
 async def test_records_that_cannot_be_delivered_do_not_delay_the_end() -> None:
     with cluster(1) as servers:
-        door = RecordsDoor(lambda: connect(servers), "", SystemClock(), lambda: 3)
-        letters = DeadLetters(door.client)
+        door = RecordHandlers(lambda: connect(servers), "", SystemClock(), lambda: 3)
+        letters = DeadLetterWriter(door.client)
         client = await door.client()
         await client.admin.create_topic("a", partitions=1)
         letters._producer = client.producer()

@@ -15,8 +15,8 @@ from ottla.broker.http import memory
 from ottla.broker.node import Node
 from ottla.broker.settings import Settings
 from ottla.client.client import connect
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.records import BatchBuilder
 from tests.processes.crowd import batch_of, kafka_produce, read_kafka
 
 MB = 1 << 20

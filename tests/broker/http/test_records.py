@@ -3,7 +3,7 @@
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from ottla.broker.http.read_options import Last, ReadOptions, read_options
+from ottla.broker.http.read_options import LastRecords, ReadOptions, read_options
 
 
 @pytest.mark.parametrize(
@@ -12,7 +12,7 @@ from ottla.broker.http.read_options import Last, ReadOptions, read_options
         ("", ReadOptions()),
         ("from=end&limit=1&partition=3", ReadOptions("latest", None, 1, 3)),
         ("from=7&limit=10000", ReadOptions(7, None, 10_000)),
-        ("from=-5&type=string", ReadOptions(Last(5), kind="STRING")),
+        ("from=-5&type=string", ReadOptions(LastRecords(5), kind="STRING")),
     ],
 )
 def test_what_is_asked_for(query, options):

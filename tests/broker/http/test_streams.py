@@ -13,24 +13,22 @@ from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
 from ottla.broker.concurrency.memory_budget import MemoryBudget
-from ottla.broker.config import Settings
-from ottla.broker.http.streams import DataStream
+from ottla.broker.http.streams import SdkConnection
 from ottla.broker.observability.request_metrics import RequestMetrics
-from ottla.broker.quota.meter import Meter
+from ottla.broker.quota.meter import QuotaManager
+from ottla.broker.settings import Settings
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.frames import PREFIX, decode_response, encode_frame, split_batches
-from ottla.protocol.records import (
-    DescribeNodeRequest,
-    ErrorResponse,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
+from ottla.protocol.nodes import DescribeNodeRequest
+from ottla.protocol.produce import (
     InitProducerIdRequest,
     ProducePartition,
     ProduceRequest,
     ProduceResponse,
     ProduceResult,
 )
+from ottla.protocol.records import ErrorResponse
 from ottla.wire.upgrade import accept_stream
 
 from ..small_quorum import TOPIC
@@ -55,7 +53,7 @@ class FakeApi:
     def __init__(self) -> None:
         self.begun: asyncio.Queue[object] = asyncio.Queue()
         self.gates: list[asyncio.Future] = []
-        self.meter = Meter()
+        self.meter = QuotaManager()
         self.now_s = 1.0
         self.request_metrics = RequestMetrics(lambda: self.now_s)
         self.new_partitions = SimpleNamespace(missing=lambda partitions: [])
@@ -107,7 +105,7 @@ class Door:
     async def handle(self, request: web.Request) -> web.StreamResponse:
         response, stream = await accept_stream(request, message_bytes_max=self.settings.frame_bytes_max)
         try:
-            await DataStream(stream, self.api, self.settings, self.total, self.disk).run()
+            await SdkConnection(stream, self.api, self.settings, self.total, self.disk).run()
         finally:
             self.over.set()
             await stream.close()

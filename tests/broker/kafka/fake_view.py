@@ -4,14 +4,14 @@ from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
 
-from ottla.broker.kafka.caller import Caller
-from ottla.broker.kafka.codec.header import Header
-from ottla.broker.kafka.late_ends import LateEnds
+from ottla.broker.errors import ApiError
+from ottla.broker.kafka.caller import KafkaClient
+from ottla.broker.kafka.codec.header import RequestHeader
+from ottla.broker.kafka.late_ends import EndTxnFence
 from ottla.broker.kafka.router import _handlers
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import Address
-from ottla.broker.quota.meter import Meter
-from ottla.broker.replication.replica import Refused
+from ottla.broker.kafka.view import AdvertisedAddress
+from ottla.broker.quota.meter import QuotaManager
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import KAFKA
@@ -28,12 +28,12 @@ class FakeView:
     local = BrokerId(1)
     quorum_leader = 1
 
-    def __init__(self, answer: Any = None, *, addresses: dict[int, Address] | None = None) -> None:
+    def __init__(self, answer: Any = None, *, addresses: dict[int, AdvertisedAddress] | None = None) -> None:
         self.answer = answer
-        self.late_ends = LateEnds()
-        self.api = SimpleNamespace(meter=Meter(), now_s=lambda: 0.0)
+        self.late_ends = EndTxnFence()
+        self.api = SimpleNamespace(meter=QuotaManager(), now_s=lambda: 0.0)
         self.asked: list[Any] = []
-        self._addresses = {BrokerId(n): a for n, a in (addresses or {1: Address("h", 9092)}).items()}
+        self._addresses = {BrokerId(n): a for n, a in (addresses or {1: AdvertisedAddress("h", 9092)}).items()}
         topic = SimpleNamespace(topic_id=TOPIC_ID, name="t", partitions=range(20_000))
         self.image = SimpleNamespace(
             feature_level=1,
@@ -49,23 +49,23 @@ class FakeView:
     async def ask(self, request: Any, answer: Any, *, checked: bool = False) -> Any:
         self.asked.append(request)
         if isinstance(self.answer, ErrorCode):
-            raise Refused(self.answer, "no")
+            raise ApiError(self.answer, "no")
         return self.answer(request) if callable(self.answer) else self.answer
 
-    def address(self, caller: Caller, broker_id: BrokerId) -> Address | None:
+    def address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:
         return self._addresses.get(broker_id)
 
     registered_address = address
 
-    def addresses(self, caller: Caller) -> dict[BrokerId, Address]:
+    def addresses(self, caller: KafkaClient) -> dict[BrokerId, AdvertisedAddress]:
         return self._addresses
 
 
-async def handled(view: FakeView, entity: Any, listener: str = KAFKA, caller: Caller | None = None) -> Any:
+async def handled(view: FakeView, entity: Any, listener: str = KAFKA, caller: KafkaClient | None = None) -> Any:
     """Return the answer to one of kio's requests, before it is encoded."""
     key = ApiKey(entity.__api_key__)
-    header = Header(key, entity.__version__, 1, "client", 0)
-    answer = await _handlers()[key](view, caller or Caller("10.0.0.9", "10.0.0.1", listener), header, entity)  # type: ignore[arg-type]
+    header = RequestHeader(key, entity.__version__, 1, "client", 0)
+    answer = await _handlers()[key](view, caller or KafkaClient("10.0.0.9", "10.0.0.1", listener), header, entity)  # type: ignore[arg-type]
     return answer() if callable(answer) else answer
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader, entity_writer
 
-from ottla.broker.kafka.versions import SERVED, ApiKey, is_flexible
+from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey, is_flexible
 
 CORRELATION_ID = 77
 
@@ -66,4 +66,8 @@ def _classes(option: Any) -> list[Any]:
 
 
 def every_version() -> list[tuple[ApiKey, int]]:
-    return [(key, version) for key, served in SERVED.items() for version in range(served.oldest, served.newest + 1)]
+    return [
+        (key, version)
+        for key, served in SUPPORTED_VERSIONS.items()
+        for version in range(served.oldest, served.newest + 1)
+    ]

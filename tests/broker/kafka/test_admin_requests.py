@@ -5,26 +5,23 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import Caller, Hangup
+from ottla.broker.kafka.caller import CloseConnection, KafkaClient
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.requests.cluster import PAGE_PARTITIONS_MAX
 from ottla.broker.kafka.router import answer_cold
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import Address
+from ottla.broker.kafka.view import AdvertisedAddress
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    BrokerEndpoint,
+from ottla.protocol.admin import (
     ConfigEntry,
     ConfigsAltered,
     DescribeConfigsResponse,
-    MetadataResponse,
     PartitionFailure,
-    PartitionMetadata,
     PartitionsChangedResponse,
     TopicChanged,
-    TopicMetadata,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
 
 from .fake_view import TOPIC_ID, FakeView, handled, milliseconds
 from .kio_bytes import frame_of, inner, read_response, request_class
@@ -111,7 +108,7 @@ async def test_fenced_brokers_are_told_where_they_are_asked_for() -> None:
         for number in (1, 2)
     )
     view = FakeView(MetadataResponse("c", 1, BrokerId(1), BrokerId(1), 1, brokers, ()))
-    view.registered_address = lambda caller, broker_id: Address("h", 9092)  # type: ignore[method-assign]
+    view.registered_address = lambda caller, broker_id: AdvertisedAddress("h", 9092)  # type: ignore[method-assign]
     schema = request_class(ApiKey.DESCRIBE_CLUSTER, 2)
 
     async def told(include: bool) -> Any:
@@ -244,9 +241,9 @@ async def test_a_refusal_ends_the_connection_only_if_the_answer_has_no_place_for
     async def answered(version: int) -> Any:
         entity = request_class(ApiKey.DESCRIBE_LOG_DIRS, version)(topics=None)
         view: Any = FakeView(ErrorCode.NOT_COORDINATOR)
-        parts = await answer_cold(view, Caller("", ""), read_header(memoryview(frame_of(entity))), entity, aside)
+        parts = await answer_cold(view, KafkaClient("", ""), read_header(memoryview(frame_of(entity))), entity, aside)
         return read_response(ApiKey.DESCRIBE_LOG_DIRS, version, bytes(parts[1]))
 
-    with pytest.raises(Hangup, match="DESCRIBE_LOG_DIRS: no"):
+    with pytest.raises(CloseConnection, match="DESCRIBE_LOG_DIRS: no"):
         await answered(2)
     assert (await answered(4)).error_code == 16

@@ -11,7 +11,8 @@ import pytest
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.batch.records import BatchBuilder, batches_in
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.records import batches_in
 from ottla.log.model import ProducerEpoch, ProducerId
 
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header

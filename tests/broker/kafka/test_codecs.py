@@ -13,11 +13,12 @@ from hypothesis import HealthCheck, given, settings, strategies as st
 from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode as KioError
 
+from ottla.broker.errors import ApiError
 from ottla.broker.kafka.api_versions import FEATURES, encode_api_versions
 from ottla.broker.kafka.codec.entities import decode, duration, encode, milliseconds
 from ottla.broker.kafka.codec.fetch import encode_fetch
 from ottla.broker.kafka.codec.fetch_request import decode_fetch
-from ottla.broker.kafka.codec.metadata import Operations, _encode_refusal, encode_metadata
+from ottla.broker.kafka.codec.metadata import AuthorizedOperations, _encode_refusal, encode_metadata
 from ottla.broker.kafka.codec.metadata_request import decode_metadata
 from ottla.broker.kafka.codec.wire import (
     NO_TAGS,
@@ -30,21 +31,13 @@ from ottla.broker.kafka.codec.wire import (
 )
 from ottla.broker.kafka.produce import decode_produce, encode_produce
 from ottla.broker.kafka.router import _handlers
-from ottla.broker.kafka.versions import SERVED, ApiKey, advertised, is_flexible
-from ottla.broker.kafka.view import Address
-from ottla.broker.replication.replica import Refused
+from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
+from ottla.broker.kafka.view import AdvertisedAddress
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    BrokerEndpoint,
-    DivergingEpoch,
-    FetchResponse,
-    FetchResult,
-    MetadataResponse,
-    PartitionMetadata,
-    ProduceResult,
-    TopicMetadata,
-)
+from ottla.protocol.fetch import DivergingEpoch, FetchResponse, FetchResult
+from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.produce import ProduceResult
 
 from ...examples import examples
 from .examples import example
@@ -61,7 +54,7 @@ UUIDS = st.binary(min_size=16, max_size=16).filter(any)
 
 
 def versions(key: ApiKey) -> range:
-    return range(SERVED[key].oldest, SERVED[key].newest + 1)
+    return range(SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest + 1)
 
 
 def inner(schema: Any, name: str) -> Any:
@@ -245,7 +238,7 @@ def test_api_versions_responses_are_written_as_kio_reads_them(version: int, erro
     found = read_response(ApiKey.API_VERSIONS, version, encode_api_versions(version, error, 77))
     assert found.error_code == error
     assert [(each.api_key, each.min_version, each.max_version) for each in found.api_keys] == [
-        (key, *advertised(key)) for key in SERVED
+        (key, *advertised(key)) for key in SUPPORTED_VERSIONS
     ]
     if version >= 3:
         assert found.finalized_features_epoch == 77
@@ -312,11 +305,12 @@ def test_metadata_responses_are_written_as_kio_reads_them(version: int, data: st
         for error, name, raw in data.draw(st.lists(st.tuples(ERRORS, NAMES, st.none() | UUIDS), max_size=3))
     )
     addresses = {
-        BrokerId(number): Address(f"h{number}", 9000 + number) for number in data.draw(st.sets(st.integers(1, 5)))
+        BrokerId(number): AdvertisedAddress(f"h{number}", 9000 + number)
+        for number in data.draw(st.sets(st.integers(1, 5)))
     }
     endpoints = tuple(BrokerEndpoint(number, "http", 1, rack="r" if number % 2 else None) for number in addresses)
     response = MetadataResponse("cluster", 9, BrokerId(1), BrokerId(2), 3, endpoints, topics)
-    body = encode_metadata(version, response, addresses, [], Operations(True, True))
+    body = encode_metadata(version, response, addresses, [], AuthorizedOperations(True, True))
     found = read_response(ApiKey.METADATA, version, body)
     errors = [each.error_code for topic in found.topics for each in (topic, *topic.partitions) if each.error_code]
     assert getattr(body, "errors", []) == errors
@@ -348,7 +342,7 @@ def test_any_bytes_are_a_produce_request_or_malformed(data: bytes, version: int)
 @given(data=st.binary(max_size=120), key=st.sampled_from(list(ApiKey)))
 def test_any_bytes_are_a_request_or_malformed(data: bytes, key: ApiKey) -> None:
     with contextlib.suppress(Malformed):
-        decode(key, SERVED[key].newest, memoryview(data))
+        decode(key, SUPPORTED_VERSIONS[key].newest, memoryview(data))
 
 
 @cache
@@ -459,7 +453,7 @@ def test_the_primitives_refuse_what_has_no_size() -> None:
 
 @pytest.mark.parametrize(("version", "code"), [(12, None), (13, ErrorCode.COORDINATOR_NOT_AVAILABLE)])
 def test_metadata_tells_of_a_refusal_where_there_is_a_place_for_it(version: int, code: ErrorCode | None) -> None:
-    body = _encode_refusal(version, Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, "not now"))
+    body = _encode_refusal(version, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "not now"))
     found = read_response(ApiKey.METADATA, version, body)
     assert (found.brokers, found.topics, getattr(found, "error_code", None)) == ((), (), code)
 

@@ -14,17 +14,19 @@ import pytest
 import ottla.broker.kafka.responses as responses_module
 from ottla.broker.concurrency.memory_budget import MemoryBudget
 from ottla.broker.concurrency.watchdog import PROGRESS_MIN
-from ottla.broker.kafka.caller import Caller, Hangup, Parts, Postponed
-from ottla.broker.kafka.codec.header import Header, response_header
-from ottla.broker.kafka.connection import Connection
-from ottla.broker.kafka.limits import Limits
+from ottla.broker.kafka.caller import CloseConnection, KafkaClient, Postponed, ResponseBuffers
+from ottla.broker.kafka.codec.header import RequestHeader, response_header
+from ottla.broker.kafka.connection import KafkaConnection
+from ottla.broker.kafka.limits import ConnectionLimits
 from ottla.broker.kafka.responses import JOINED_BYTES_MAX
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability.request_metrics import RequestMetrics
 
 from .kio_bytes import on_the_wire
 
-LIMITS = Limits(requests=4, request_bytes=10_000, frame_bytes=1 << 20, first_s=10.0, frame_timeout_s=30.0, idle_s=600.0)
+LIMITS = ConnectionLimits(
+    requests=4, request_bytes=10_000, frame_bytes=1 << 20, first_s=10.0, frame_timeout_s=30.0, idle_s=600.0
+)
 
 
 class FakeTransport(asyncio.Transport):
@@ -73,7 +75,7 @@ class FakeDoor:
 
     def __init__(self) -> None:
         self.begun: list[int] = []
-        self.answers: dict[int, asyncio.Future[Parts]] = {}
+        self.answers: dict[int, asyncio.Future[ResponseBuffers]] = {}
         self.tell: dict[int, Any] = {}
         self.forgotten: list[int] = []
         self.on_append = lambda: None
@@ -87,13 +89,13 @@ class FakeDoor:
         self.partial = 0
         self.unsent_bytes = 0
 
-    def future(self, header: Header) -> asyncio.Future[Parts]:
+    def future(self, header: RequestHeader) -> asyncio.Future[ResponseBuffers]:
         self.begun.append(header.correlation_id)
-        future: asyncio.Future[Parts] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[ResponseBuffers] = asyncio.get_running_loop().create_future()
         self.answers[header.correlation_id] = future
         return future
 
-    def begin_usual_produce(self, caller: Caller, header: Header, frame: memoryview, tell: Any) -> Any:
+    def begin_usual_produce(self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Any) -> Any:
         """A request that ends with "u" is usual. With "U", its response is known at once."""
         if frame[-1:] not in (b"u", b"U"):
             return None
@@ -105,27 +107,31 @@ class FakeDoor:
             self.tell.pop(number)()
         return SimpleNamespace(forget=partial(self.forgotten.append, number))
 
-    def answer_usual_fetch(self, caller: Caller, header: Header, frame: memoryview) -> Parts | None:
+    def answer_usual_fetch(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> ResponseBuffers | None:
         return (struct.pack(">i", header.correlation_id),) if frame[-1:] == b"u" else None
 
-    def begin_produce(self, caller: Caller, header: Header, frame: memoryview) -> Awaitable[Parts] | None:
+    def begin_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Awaitable[ResponseBuffers] | None:
         self.on_append()
         if frame[-1:] == b"!":
             self.begun.append(header.correlation_id)
             return None
         if frame[-1:] == b"x":
-            raise Hangup("as asked")
+            raise CloseConnection("as asked")
         if frame[-1:] == b"?":
             raise Postponed(self.answer(caller, header, frame))
         return self.future(header)
 
-    async def answer(self, caller: Caller, header: Header, frame: memoryview) -> Parts:
+    async def answer(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
         return await self.future(header)
 
-    def opened(self, connection: Connection) -> bool:
+    def opened(self, connection: KafkaConnection) -> bool:
         return self.stays
 
-    def closed(self, connection: Connection) -> None: ...
+    def closed(self, connection: KafkaConnection) -> None: ...
 
     def taken(self, size: int) -> bool:
         self.inflight += size
@@ -146,10 +152,10 @@ class FakeDoor:
 
 
 class Story:
-    def __init__(self, limits: Limits = LIMITS) -> None:
+    def __init__(self, limits: ConnectionLimits = LIMITS) -> None:
         self.door = FakeDoor()
         self.transport = FakeTransport()
-        self.connection = Connection(self.door, limits, bytearray(1 << 16))
+        self.connection = KafkaConnection(self.door, limits, bytearray(1 << 16))
         self.connection.connection_made(self.transport)
 
     def send(self, key: ApiKey, number: int, tail: bytes = b"") -> None:
@@ -417,7 +423,7 @@ async def test_one_that_may_not_stay_is_closed_at_once() -> None:
     story = Story()
     story.door.stays = False
     transport = FakeTransport()
-    Connection(story.door, LIMITS, bytearray(64)).connection_made(transport)
+    KafkaConnection(story.door, LIMITS, bytearray(64)).connection_made(transport)
     assert transport.aborted
 
 

@@ -10,12 +10,12 @@ import pytest
 
 from ottla.broker.config import load_settings
 from ottla.broker.kafka import door as door_module
-from ottla.broker.kafka.caller import Caller
+from ottla.broker.kafka.caller import KafkaClient
 from ottla.broker.kafka.codec.header import CLIENT_ID_MAX, read_header
-from ottla.broker.kafka.door import KafkaDoor, Served
+from ottla.broker.kafka.door import KafkaComponents, KafkaServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability.metrics import Metrics
-from ottla.broker.quota.meter import Meter
+from ottla.broker.quota.meter import QuotaManager
 from tests.budgets import budgets
 
 from .kio_bytes import frame_of, request_class
@@ -27,7 +27,7 @@ class Silent:
     """A connection whose time is over."""
 
     deadline_s = log_in_by_s = 0.0
-    caller = Caller("", "")
+    caller = KafkaClient("", "")
 
     def __init__(self, busy: bool) -> None:
         self.busy = busy
@@ -40,11 +40,11 @@ class Silent:
 async def nothing() -> None: ...
 
 
-def door_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaDoor:
+def door_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaServer:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0", "inflight_bytes_max": 256 << 20})
-    door = KafkaDoor(settings, Metrics(), budgets(inflight))
-    view: Any = SimpleNamespace(api=SimpleNamespace(meter=Meter()))
-    door._served = Served(view, served.get("has_room", lambda: True), nothing)
+    door = KafkaServer(settings, Metrics(), budgets(inflight))
+    view: Any = SimpleNamespace(api=SimpleNamespace(meter=QuotaManager()))
+    door._served = KafkaComponents(view, served.get("has_room", lambda: True), nothing)
     door._metadata = view
     return door
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.versions import OF_LOGINS, OF_TELEMETRY, SERVED, ApiKey, advertised
+from ottla.broker.kafka.versions import OF_LOGINS, OF_TELEMETRY, SUPPORTED_VERSIONS, ApiKey, advertised
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
@@ -61,7 +61,7 @@ def test_who_asks_for_unknown_versions_is_told_the_known_ones_and_may_go_on(raw:
     found = read_response(ApiKey.API_VERSIONS, 0, body)
     assert (correlation_id, found.error_code) == (9, 35)
     assert {(each.api_key, each.min_version, each.max_version) for each in found.api_keys} == {
-        (key, *advertised(key)) for key in SERVED if key not in OF_TELEMETRY
+        (key, *advertised(key)) for key in SUPPORTED_VERSIONS if key not in OF_TELEMETRY
     }
     assert raw.ask(request_class(ApiKey.API_VERSIONS, 0)()).error_code == 0
 
@@ -70,13 +70,13 @@ def test_pipelined_requests_are_answered_in_their_order(raw: Raw) -> None:
     chance = random.Random(1)
     asked = [ApiKey.METADATA, ApiKey.FETCH, ApiKey.API_VERSIONS, ApiKey.LIST_GROUPS, ApiKey.METADATA]
     for number, key in enumerate(asked):
-        raw.send(frame_of(example(request_class(key, SERVED[key].newest), chance), correlation_id=number))
+        raw.send(frame_of(example(request_class(key, SUPPORTED_VERSIONS[key].newest), chance), correlation_id=number))
     for number, key in enumerate(asked):
         response = raw.receive()
         assert response is not None
-        correlation_id, body = split_header(key, SERVED[key].newest, response)
+        correlation_id, body = split_header(key, SUPPORTED_VERSIONS[key].newest, response)
         assert correlation_id == number
-        read_response(key, SERVED[key].newest, body)
+        read_response(key, SUPPORTED_VERSIONS[key].newest, body)
 
 
 @pytest.mark.parametrize("client_id", [None, "", "ü" * 50])

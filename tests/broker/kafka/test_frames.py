@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, FrameReader
+from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.codec.oversized_produce import omitted_size
 from ottla.broker.kafka.codec.wire import Malformed
@@ -19,7 +19,7 @@ from .kio_bytes import frame_of, inner, on_the_wire, request_class
 LIMIT = 64 << 20
 
 
-def feed(reader: FrameReader, data: bytes, pieces: list[int]) -> list[bytes]:
+def feed(reader: RequestFrameReader, data: bytes, pieces: list[int]) -> list[bytes]:
     frames: list[bytes] = []
     position = 0
     sizes = iter(pieces)
@@ -40,7 +40,7 @@ def feed(reader: FrameReader, data: bytes, pieces: list[int]) -> list[bytes]:
 def test_any_pieces_give_the_same_requests(frames: list[bytes], pieces: list[int]) -> None:
     shared = bytearray(64)  # smaller than most requests
     data = b"".join(struct.pack(">i", len(frame)) + frame for frame in frames)
-    reader = FrameReader(shared, LIMIT)
+    reader = RequestFrameReader(shared, LIMIT)
     assert feed(reader, data, pieces) == frames
     assert reader.between_requests
     assert not reader.held_bytes
@@ -48,7 +48,7 @@ def test_any_pieces_give_the_same_requests(frames: list[bytes], pieces: list[int
 
 def test_two_connections_share_a_buffer_and_nothing_else() -> None:
     shared = bytearray(256)
-    first, second = FrameReader(shared, LIMIT), FrameReader(shared, LIMIT)
+    first, second = RequestFrameReader(shared, LIMIT), RequestFrameReader(shared, LIMIT)
     one, two = b"a" * 300, b"b" * 300
     assert feed(first, struct.pack(">i", 300) + one[:100], []) == []
     assert feed(second, struct.pack(">i", 300) + two, []) == [two]
@@ -56,19 +56,19 @@ def test_two_connections_share_a_buffer_and_nothing_else() -> None:
 
 
 def test_a_request_keeps_its_bytes_while_the_next_is_read() -> None:
-    reader = FrameReader(bytearray(64), LIMIT)
+    reader = RequestFrameReader(bytearray(64), LIMIT)
     first = [reader.received(_put(reader, struct.pack(">i", 20) + b"1" * 20))][0]
     feed(reader, struct.pack(">i", 20) + b"2" * 20, [])
     assert bytes(first[0]) == b"1" * 20
 
 
-def _put(reader: FrameReader, data: bytes) -> int:
+def _put(reader: RequestFrameReader, data: bytes) -> int:
     reader.buffer()[: len(data)] = data
     return len(data)
 
 
 def test_who_announces_much_costs_little_until_it_comes() -> None:
-    reader = FrameReader(bytearray(1 << 16), LIMIT)
+    reader = RequestFrameReader(bytearray(1 << 16), LIMIT)
     feed(reader, struct.pack(">i", LIMIT) + b"x", [])
     assert reader.held_bytes == GROWN_FROM_BYTES
     body = b"y" * (3 * GROWN_FROM_BYTES)
@@ -78,14 +78,14 @@ def test_who_announces_much_costs_little_until_it_comes() -> None:
 
 def test_all_connections_may_announce_something_and_leave_room_for_who_brings_it() -> None:
     settings = load_settings({})
-    reader = FrameReader(bytearray(1 << 16), settings.frame_bytes_max)
+    reader = RequestFrameReader(bytearray(1 << 16), settings.frame_bytes_max)
     feed(reader, struct.pack(">i", settings.frame_bytes_max) + b"x", [])
     assert settings.connections_max * reader.held_bytes <= settings.inflight_bytes_max - 2 * settings.frame_bytes_max
 
 
 def test_a_large_request_that_comes_slowly_is_whole_in_the_end() -> None:
     body = bytes(range(256)) * (5 * GROWN_FROM_BYTES // 256)
-    reader = FrameReader(bytearray(1 << 16), LIMIT)
+    reader = RequestFrameReader(bytearray(1 << 16), LIMIT)
     assert feed(reader, struct.pack(">i", len(body)) + body, [70_000] * 1_000) == [body]
 
 
@@ -101,7 +101,7 @@ def test_a_large_request_that_comes_slowly_is_whole_in_the_end() -> None:
 )
 def test_what_is_no_length_is_refused(start: bytes, says: str) -> None:
     with pytest.raises(Malformed, match=says):
-        feed(FrameReader(bytearray(64), LIMIT), start, [])
+        feed(RequestFrameReader(bytearray(64), LIMIT), start, [])
 
 
 def oversized(version: int) -> bytes:
@@ -112,8 +112,8 @@ def oversized(version: int) -> bytes:
     return frame_of(schema(transactional_id="id", acks=1, timeout=timedelta(1), topic_data=topics))
 
 
-def shortening() -> FrameReader:
-    reader = FrameReader(bytearray(256), 500)
+def shortening() -> RequestFrameReader:
+    reader = RequestFrameReader(bytearray(256), 500)
     reader.shortens_produce = True
     return reader
 

@@ -14,7 +14,7 @@ import pytest
 
 from ottla.broker.kafka.codec.entities import decode
 from ottla.broker.kafka.codec.fetch_request import decode_fetch
-from ottla.broker.kafka.codec.frames import FrameReader
+from ottla.broker.kafka.codec.frames import RequestFrameReader
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.codec.wire import Malformed
 from ottla.broker.kafka.produce import decode_produce
@@ -92,7 +92,7 @@ def test_streams_of_anything_are_cut_into_requests_or_malformed() -> None:
     chance = random.Random(3)
     shared = bytearray(1 << 12)
     for _ in range(2_000):
-        reader = FrameReader(shared, 1 << 20)
+        reader = RequestFrameReader(shared, 1 << 20)
         data = b"".join(
             on_the_wire(chance.randbytes(chance.randrange(10, 300))) if chance.random() < 0.9 else chance.randbytes(7)
             for _ in range(5)

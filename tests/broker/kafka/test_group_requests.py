@@ -7,25 +7,24 @@ import pytest
 
 from ottla.broker.kafka.codec.entities import uuid_of
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import Address
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.broker.kafka.view import AdvertisedAddress
+from ottla.protocol.classic_groups import JoinGroupResponse, LeaveGroupResponse, LeftMember, SyncGroupResponse
+from ottla.protocol.committed_offsets import (
     CommittedPartition,
+    FetchedOffset,
+    OffsetCommitResponse,
+    OffsetFetchResponse,
+)
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import (
     ConsumerGroupDescribeResponse,
-    ConsumerGroupHeartbeatResponse,
     Coordinator,
     DescribedConsumer,
     DescribedConsumerGroup,
     DescribedGroup,
     DescribeGroupsResponse,
-    FetchedOffset,
     FindCoordinatorResponse,
-    JoinGroupResponse,
-    LeaveGroupResponse,
-    LeftMember,
-    OffsetCommitResponse,
-    OffsetFetchResponse,
-    SyncGroupResponse,
 )
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
 
@@ -46,7 +45,7 @@ async def test_a_coordinator_that_the_client_cannot_reach_is_none() -> None:
     for listener, said in ((KAFKA, "coordinator's Kafka listener"), (KAFKA_EXTERNAL, "external Kafka listener")):
         [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",)), listener))["coordinators"]
         assert said in found["error_message"]
-    view = FakeView(view.answer, addresses={2: Address("two", 9093)})
+    view = FakeView(view.answer, addresses={2: AdvertisedAddress("two", 9093)})
     [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",))))["coordinators"]
     assert (found["error_code"], found["node_id"], found["host"], found["port"]) == (0, 2, "two", 9093)
 

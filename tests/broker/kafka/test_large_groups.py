@@ -10,8 +10,13 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import Offset
+from ottla.protocol.committed_offsets import (
+    CommittedPartition,
+    FetchedOffset,
+    OffsetCommitResponse,
+    OffsetFetchResponse,
+)
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import CommittedPartition, FetchedOffset, OffsetCommitResponse, OffsetFetchResponse
 
 from .fake_view import FakeView, handled
 from .kio_bytes import inner, request_class

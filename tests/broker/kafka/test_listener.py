@@ -18,7 +18,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability.metrics import Metrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import ProducerEpoch, ProducerId
 from tests.budgets import budgets
 

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.broker.kafka.codec.entities import uuid_of
 from ottla.broker.kafka.versions import ApiKey
-from ottla.protocol.records import ConfigsAltered, TopicChanged
+from ottla.protocol.admin import ConfigsAltered, TopicChanged
 
 from .fake_view import TOPIC_ID, FakeView, handled, milliseconds
 from .kio_bytes import inner, request_class

@@ -2,12 +2,12 @@
 
 import pytest
 
-from ottla.broker.kafka.codec.header import Header
+from ottla.broker.kafka.codec.header import RequestHeader
 from ottla.broker.kafka.requests.offsets import _error
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import OffsetResult
+from ottla.protocol.offsets import OffsetResult
 
 from .kio_bytes import inner, request_class
 
@@ -16,4 +16,4 @@ from .kio_bytes import inner, request_class
 def test_clients_that_know_no_offset_not_available_are_told_to_ask_again(version: int, told: int) -> None:
     asked = inner(request_class(ApiKey.LIST_OFFSETS, 1), "topics", "partitions")(partition_index=0, timestamp=-1)
     result = OffsetResult(TopicId("t"), 0, ErrorCode.OFFSET_NOT_AVAILABLE)
-    assert _error(asked, result, Header(ApiKey.LIST_OFFSETS, version, 1, "", 0)) == told
+    assert _error(asked, result, RequestHeader(ApiKey.LIST_OFFSETS, version, 1, "", 0)) == told

@@ -5,21 +5,16 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import Caller
+from ottla.broker.kafka.caller import KafkaClient
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.codec.leaders import node_endpoints
 from ottla.broker.kafka.listener import open_kafka
 from ottla.broker.kafka.produce import begin_produce, encode_produce
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import Address, BrokerView
+from ottla.broker.kafka.view import AdvertisedAddress, BrokerView
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    DeleteRecordsResponse,
-    DeleteRecordsResult,
-    ListOffsetsResponse,
-    OffsetResult,
-)
+from ottla.protocol.offsets import DeleteRecordsResponse, DeleteRecordsResult, ListOffsetsResponse, OffsetResult
 from ottla.protocol.replicas import EpochEnd, OffsetForLeaderEpochResponse
 from ottla.raft.metadata.image import KAFKA
 
@@ -96,7 +91,7 @@ async def test_a_produce_waits_for_whom_and_how_long_it_says(acks: int, timeout_
     )
     view: Any = FakeView()
     view.api.begin_produce = begin
-    answer = begin_produce(view, Caller("", ""), read_header(frame), frame)
+    answer = begin_produce(view, KafkaClient("", ""), read_header(frame), frame)
     assert answer is not None
     answer.close()  # type: ignore[attr-defined]
     [(request, batches, options)] = seen
@@ -124,14 +119,14 @@ def test_a_broker_is_where_it_says_or_where_the_client_came(
     image: Any = SimpleNamespace(brokers={BrokerId(2): broker})
     nothing: Any = None
     view = BrokerView(nothing, BrokerId(1), lambda: image, lambda: 1)
-    assert view.address(Caller("", "10.0.0.1"), BrokerId(2)) == told
-    assert view.addresses(Caller("", "10.0.0.1")) == ({} if told is None else {2: told})
+    assert view.address(KafkaClient("", "10.0.0.1"), BrokerId(2)) == told
+    assert view.addresses(KafkaClient("", "10.0.0.1")) == ({} if told is None else {2: told})
 
 
 def test_who_leads_instead_is_told_with_its_address_where_the_client_can_reach_it() -> None:
-    view: Any = FakeView(addresses={1: Address("one", 1), 2: Address("two", 2)})
+    view: Any = FakeView(addresses={1: AdvertisedAddress("one", 1), 2: AdvertisedAddress("two", 2)})
     for leaders, told in (([1], []), ([2, 1, 2, 3], [(2, "two", 2)]), ([3], [])):
-        tags = node_endpoints(view, Caller("", ""), map(BrokerId, leaders))
+        tags = node_endpoints(view, KafkaClient("", ""), map(BrokerId, leaders))
         found = read_response(ApiKey.PRODUCE, 10, encode_produce([], 10, tags)).node_endpoints
         assert [(node.node_id, node.host, node.port) for node in found] == told
 

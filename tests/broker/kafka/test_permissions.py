@@ -10,8 +10,8 @@ from uuid import UUID
 import pytest
 
 from ottla.broker.kafka.codec.wire import topic_id_bytes
-from ottla.broker.kafka.permissions import PERMISSIONS, Nothing, Shown
-from ottla.broker.kafka.versions import OF_LOGINS, SERVED, ApiKey
+from ottla.broker.kafka.permissions import PERMISSIONS, Filtered, NoPermission
+from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.log.builders import batch
@@ -23,12 +23,12 @@ from .node import Raw
 REFUSALS = {29, 30, 31, 53}
 OTHERS = {0, 42, 55, 70, 100}
 """Errors of parts that name nothing, that are skipped because of others, or that have an unknown id."""
-EVERYONE = {key for key, needs in PERMISSIONS.items() if needs == (Nothing(),)}
-FILTERED = {key for key, needs in PERMISSIONS.items() if any(isinstance(need, Shown) for need in needs)}
+EVERYONE = {key for key, needs in PERMISSIONS.items() if needs == (NoPermission(),)}
+FILTERED = {key for key, needs in PERMISSIONS.items() if any(isinstance(need, Filtered) for need in needs)}
 
 
 def test_every_served_request_has_its_permissions() -> None:
-    assert set(PERMISSIONS) == set(SERVED)
+    assert set(PERMISSIONS) == set(SUPPORTED_VERSIONS)
 
 
 @pytest.fixture(scope="module")
@@ -71,10 +71,10 @@ def codes(answer: Any) -> set[int]:
     return found.union(*(codes(getattr(answer, each.name)) for each in fields(answer)))
 
 
-@pytest.mark.parametrize("key", [key for key in SERVED if key not in EVERYONE])
+@pytest.mark.parametrize("key", [key for key in SUPPORTED_VERSIONS if key not in EVERYONE])
 def test_without_any_permission_each_request_is_refused(servers: LocalCluster, key: ApiKey) -> None:
     chance, raw, found = random.Random(key), connected(servers, "nobody"), set[int]()
-    for version in range(SERVED[key].oldest, SERVED[key].newest + 1):
+    for version in range(SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest + 1):
         for _ in range(5):
             entity = example(request_class(key, version), chance)
             if key is ApiKey.PRODUCE and entity.acks == 0:

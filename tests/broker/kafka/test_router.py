@@ -6,12 +6,12 @@ from typing import Any, TypeVar
 
 import pytest
 
-from ottla.broker.kafka.caller import Caller
+from ottla.broker.kafka.caller import KafkaClient
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.requests.configs import describe_configs
 from ottla.broker.kafka.router import answer_cold, read_body
 from ottla.broker.kafka.versions import ApiKey
-from ottla.protocol.records import DescribeConfigsResponse
+from ottla.protocol.admin import DescribeConfigsResponse
 
 from .kio_bytes import frame_of, inner, request_class
 
@@ -52,7 +52,7 @@ class FakeView:
 async def calls_for(entity: Any, view: FakeView) -> tuple[int, int]:
     """Count the calls in a thread for reading a request, and for writing its answer. The schemas are in memory."""
     frame = memoryview(frame_of(entity))
-    header, caller, aside = read_header(frame), Caller("", ""), Aside()
+    header, caller, aside = read_header(frame), KafkaClient("", ""), Aside()
     await read_body(header, frame, aside)
     aside.calls = 0
     request = await read_body(header, frame, aside)
@@ -79,14 +79,14 @@ async def test_others_get_their_turn_while_much_is_described() -> None:
         seen.append(view.asked)
 
     others = asyncio.create_task(another())
-    await describe_configs(view, Caller("", ""), None, describe(map(str, range(1_000))))  # type: ignore[arg-type]
+    await describe_configs(view, KafkaClient("", ""), None, describe(map(str, range(1_000))))  # type: ignore[arg-type]
     await others
     assert seen[0] < 100
 
 
 async def test_what_is_asked_for_twice_is_told_once() -> None:
     view = FakeView(0)
-    answer = await describe_configs(view, Caller("", ""), None, describe("t" for _ in range(20_000)))  # type: ignore[arg-type]
+    answer = await describe_configs(view, KafkaClient("", ""), None, describe("t" for _ in range(20_000)))  # type: ignore[arg-type]
     assert (len(answer["results"]), view.asked) == (1, 1)
 
 

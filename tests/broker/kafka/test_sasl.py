@@ -12,13 +12,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker.kafka import logins as logins_module
-from ottla.broker.kafka.caller import Caller, Hangup, LastAnswer
+from ottla.broker.kafka.caller import CloseConnection, FinalResponse, KafkaClient
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.connection import BARE_TOKEN
-from ottla.broker.kafka.logins import Logins
-from ottla.broker.kafka.versions import OF_LOGINS, SERVED, ApiKey
+from ottla.broker.kafka.logins import SaslAuthenticator
+from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.security import failures
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.raft.metadata.security.state import Security, Token
 from tests.broker.security.accounts import ScramClient, user
 from tests.log.builders import HandClock
@@ -28,7 +28,7 @@ from .kio_bytes import frame_of, read_response, request_class, split_header
 ALL = ["SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "PLAIN"]
 RAW = bytes(32)
 TOKEN = base64.urlsafe_b64encode(RAW).rstrip(b"=")
-OTHERS = [key for key in SERVED if key not in OF_LOGINS and key is not ApiKey.API_VERSIONS]
+OTHERS = [key for key in SUPPORTED_VERSIONS if key not in OF_LOGINS and key is not ApiKey.API_VERSIONS]
 
 
 class Door:
@@ -44,34 +44,36 @@ class Door:
                 tokens={hashlib.sha256(RAW).digest(): Token("a", expires_at_ms)},
             ),
         )
-        self.logins = Logins(lambda: self.image, b"the cluster's", self.clock, SystemChance(), session_ms_max)
+        self.logins = SaslAuthenticator(
+            lambda: self.image, b"the cluster's", self.clock, SystemRandomSource(), session_ms_max
+        )
 
     def change(self, **fields: Any) -> None:
         self.image.security = msgspec.structs.replace(self.image.security, **fields)
 
-    def caller(self, host: str = "127.0.0.1") -> Caller:
-        caller = Caller(host, "127.0.0.1")
+    def caller(self, host: str = "127.0.0.1") -> KafkaClient:
+        caller = KafkaClient(host, "127.0.0.1")
         caller.access = self.logins.access
         return caller
 
-    async def ask(self, caller: Caller, entity: Any) -> Any:
+    async def ask(self, caller: KafkaClient, entity: Any) -> Any:
         """Return the response, and whether the connection ends with it."""
         frame = memoryview(frame_of(entity))
         header, is_last = read_header(frame), False
         try:
             parts = await self.logins.answer(caller, header, frame)
-        except LastAnswer as last:
+        except FinalResponse as last:
             parts, is_last = last.parts, True
         _, body = split_header(header.key, header.version, b"".join(parts))
         return read_response(header.key, header.version, body), is_last
 
-    async def begin(self, caller: Caller, mechanism: str, version: int = 1) -> Any:
+    async def begin(self, caller: KafkaClient, mechanism: str, version: int = 1) -> Any:
         return await self.ask(caller, request_class(ApiKey.SASL_HANDSHAKE, version)(mechanism=mechanism))
 
-    async def send(self, caller: Caller, message: bytes, version: int = 2) -> Any:
+    async def send(self, caller: KafkaClient, message: bytes, version: int = 2) -> Any:
         return await self.ask(caller, request_class(ApiKey.SASL_AUTHENTICATE, version)(auth_bytes=message))
 
-    async def log_in(self, caller: Caller, name: str = "a", password: str = "secret") -> Any:
+    async def log_in(self, caller: KafkaClient, name: str = "a", password: str = "secret") -> Any:
         response, is_last = await self.begin(caller, "PLAIN")
         assert (response.error_code, is_last) == (0, False)
         return await self.send(caller, f"\0{name}\0{password}".encode())
@@ -127,7 +129,7 @@ async def test_a_token_logs_in_until_it_expires_or_is_removed(door: Door) -> Non
     door.change(tokens={})
     assert door.logins.has_ended(caller)
     door.clock.seconds += 5
-    with pytest.raises(Hangup, match="session has ended"):
+    with pytest.raises(CloseConnection, match="session has ended"):
         door.logins.check(caller, ApiKey.FETCH)
 
 
@@ -179,9 +181,9 @@ async def test_during_a_login_nothing_else_is_possible(door: Door) -> None:
     caller = door.caller()
     await door.begin(caller, "PLAIN")
     for key in (ApiKey.API_VERSIONS, *OTHERS):
-        with pytest.raises(Hangup, match="during a login"):
+        with pytest.raises(CloseConnection, match="during a login"):
             door.logins.check(caller, key)
-    with pytest.raises(Hangup, match="during a login"):
+    with pytest.raises(CloseConnection, match="during a login"):
         await door.begin(caller, "PLAIN")
 
 
@@ -195,7 +197,7 @@ async def test_clients_must_log_in_only_in_mode_on(door: Door, mode: str) -> Non
         if mode != "on" or key is ApiKey.API_VERSIONS:
             door.logins.check(anonymous, key)
             continue
-        with pytest.raises(Hangup, match="not logged in"):
+        with pytest.raises(CloseConnection, match="not logged in"):
             door.logins.check(anonymous, key)
 
 
@@ -203,11 +205,11 @@ async def test_the_log_names_a_client_that_does_not_log_in_once_a_minute(door: D
     door.change(mode="on")
     with capture_logs() as logs:
         for _ in range(3):
-            with pytest.raises(Hangup):
+            with pytest.raises(CloseConnection):
                 door.logins.check(door.caller("10.0.0.9"), ApiKey.FETCH)
         assert [(each["event"], each["host"]) for each in logs] == [("kafka.login.missing", "10.0.0.9")]
         door.clock.seconds += logins_module.WARNING_S
-        with pytest.raises(Hangup):
+        with pytest.raises(CloseConnection):
             door.logins.check(door.caller(), ApiKey.FETCH)
     assert len(logs) == 2
 
@@ -237,7 +239,7 @@ async def test_a_session_has_an_end_and_a_new_login_moves_it() -> None:
     door.logins.check(caller, ApiKey.PRODUCE)
     door.clock.seconds += 1
     door.logins.check(caller, ApiKey.API_VERSIONS)
-    with pytest.raises(Hangup, match="session has ended"):
+    with pytest.raises(CloseConnection, match="session has ended"):
         door.logins.check(caller, ApiKey.PRODUCE)
     response, _ = await door.log_in(caller)
     assert response.error_code == 0

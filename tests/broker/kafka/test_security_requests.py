@@ -11,8 +11,8 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.log.model import BrokerId
+from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ConfigsAltered
 from ottla.protocol.security import acls as told
 from ottla.protocol.security.acls import AclEntry, AclFilter, DeleteAclsResponse, ListAclsResponse
 from ottla.protocol.security.scram import credential_for

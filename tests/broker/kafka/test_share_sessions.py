@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from ottla.broker.errors import ApiError
 from ottla.broker.kafka.share_sessions import FIRST, ShareSessions
-from ottla.broker.replication.replica import Refused
 
 NAME = ("workers", "member")
 
@@ -17,5 +17,5 @@ def test_the_late_end_of_an_old_connection_does_not_end_the_new_session() -> Non
     session = sessions.open(new, NAME)
     assert [name for name, _ in sessions.drop(old)] == [NAME]
     assert sessions.use(new, NAME, FIRST + 1) is session
-    with pytest.raises(Refused):
+    with pytest.raises(ApiError):
         sessions.use(old, NAME, FIRST + 1)

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.door import KafkaDoor
+from ottla.broker.kafka.door import KafkaServer
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.lifecycle.assembly import Parts
+from ottla.broker.lifecycle.assembly import Components
 from ottla.broker.node import Node
 from ottla.broker.observability.metrics import Metrics
 from tests.budgets import budgets
@@ -131,13 +131,13 @@ async def joined(peer: Peer) -> Any:
 @pytest.fixture
 def all_answered(monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
     """Return an event. Until it is set, the node keeps its roles, whose end would also answer waiting clients."""
-    event, stop = asyncio.Event(), Parts.stop
+    event, stop = asyncio.Event(), Components.stop
 
-    async def held(self: Parts) -> None:
+    async def held(self: Components) -> None:
         await event.wait()
         await stop(self)
 
-    monkeypatch.setattr(Parts, "stop", held)
+    monkeypatch.setattr(Components, "stop", held)
     return event
 
 
@@ -200,7 +200,7 @@ class Slow:
 @pytest.mark.parametrize("finishing", [True, False])
 async def test_who_takes_a_last_answer_has_a_moment_to(tmp_path: Path, finishing: bool) -> None:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0"})
-    door, slow = KafkaDoor(settings, Metrics(), budgets()), Slow()
+    door, slow = KafkaServer(settings, Metrics(), budgets()), Slow()
     door._connections[slow] = None  # type: ignore[index]
     if finishing:
         door.finish()

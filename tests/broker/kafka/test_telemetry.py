@@ -14,7 +14,7 @@ from ottla.broker.kafka.codec.wire import Malformed, uvarint
 from ottla.broker.kafka.requests import telemetry
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability import client_metrics
-from ottla.broker.observability.client_metrics import ClientMetrics, Point, Reporter
+from ottla.broker.observability.client_metrics import ClientTelemetry, DataPoint, Reporter
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.http.rest.test_api import ask
@@ -42,8 +42,8 @@ def metric(name: str, value: float | int, **attributes: str) -> bytes:
 def test_numbers_are_read_with_their_attributes() -> None:
     data = metric("wait.avg", 2.5, topic="orders") + metric("sent", -7) + metric("none", math.nan)
     assert read_metrics(memoryview(data), 10) == [
-        Point("wait.avg", (("topic", "orders"),), 2.5),
-        Point("sent", (), -7.0),
+        DataPoint("wait.avg", (("topic", "orders"),), 2.5),
+        DataPoint("sent", (), -7.0),
     ]
     assert len(read_metrics(memoryview(metric("x", 1) * 9), 5)) == 5
 
@@ -74,9 +74,9 @@ def test_a_node_keeps_few_reports_and_shows_text_as_text(monkeypatch: pytest.Mon
     monkeypatch.setattr(client_metrics, "CLIENTS_MAX", 2)
     monkeypatch.setattr(client_metrics, "LINES_MAX", 1)
     now_s = 0.0
-    kept = ClientMetrics(lambda: now_s)
+    kept = ClientTelemetry(lambda: now_s)
     for name in "abc":
-        kept.put(Reporter(name, f'{name}"\n}}', "x/1", "User:shop"), [Point("0 sent", (("a b", "\\"),), 1.0)])
+        kept.put(Reporter(name, f'{name}"\n}}', "x/1", "User:shop"), [DataPoint("0 sent", (("a b", "\\"),), 1.0)])
     assert [each.instance for each in kept.reports("")] == ["b", "c"]
     lines = kept.page().decode().splitlines()
     assert lines[1].startswith('_0_sent{a_b="\\\\",client_id="b\\"\\n}",client_instance_id="b"')

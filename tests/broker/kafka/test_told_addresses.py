@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import Caller
-from ottla.broker.kafka.view import Address, BrokerView, told_controller
+from ottla.broker.kafka.caller import KafkaClient
+from ottla.broker.kafka.view import AdvertisedAddress, BrokerView, told_controller
 from ottla.log.model import BrokerId
-from ottla.protocol.records import MetadataResponse
+from ottla.protocol.metadata import MetadataResponse
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
 
 ONE, TWO, THREE = map(BrokerId, (1, 2, 3))
@@ -39,8 +39,8 @@ def view_of(http_hosts: dict[int, str], advertised: str = "") -> BrokerView:
 )
 def test_a_broker_on_another_machine_has_another_host(http_host: str, advertised: str, expected: list[str]) -> None:
     view = view_of({1: "10.0.0.1", 2: http_host}, advertised)
-    addresses = view.addresses(Caller("198.51.100.7", "203.0.113.1"))
-    assert addresses == {ONE: Address(expected[0], 9092), TWO: Address(expected[1], 9092)}
+    addresses = view.addresses(KafkaClient("198.51.100.7", "203.0.113.1"))
+    assert addresses == {ONE: AdvertisedAddress(expected[0], 9092), TWO: AdvertisedAddress(expected[1], 9092)}
 
 
 def test_an_external_client_gets_external_addresses_or_none() -> None:
@@ -55,10 +55,13 @@ def test_an_external_client_gets_external_addresses_or_none() -> None:
     image: Any = SimpleNamespace(brokers={number: broker(number) for number in brokers})
     api: Any = None
     view = BrokerView(api, ONE, lambda: image, lambda: None)
-    inside, outside = Caller("", "", KAFKA), Caller("", "", KAFKA_EXTERNAL)
-    assert view.addresses(inside) == {ONE: Address("inside", 9092), TWO: Address("inside", 9092)}
-    assert view.addresses(outside) == {ONE: Address("outside", 9094)}
-    assert [view.registered_address(outside, number) for number in (TWO, THREE)] == [None, Address("outside", 9094)]
+    inside, outside = KafkaClient("", "", KAFKA), KafkaClient("", "", KAFKA_EXTERNAL)
+    assert view.addresses(inside) == {ONE: AdvertisedAddress("inside", 9092), TWO: AdvertisedAddress("inside", 9092)}
+    assert view.addresses(outside) == {ONE: AdvertisedAddress("outside", 9094)}
+    assert [view.registered_address(outside, number) for number in (TWO, THREE)] == [
+        None,
+        AdvertisedAddress("outside", 9094),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -69,4 +72,4 @@ def test_there_is_always_a_controller(
     quorum_leader: BrokerId | None, reachable: tuple[int, ...], expected: int
 ) -> None:
     response = MetadataResponse("c", 1, ONE, quorum_leader, 1, (), ())  # type: ignore[arg-type]
-    assert told_controller(response, {BrokerId(number): Address("h", 1) for number in reachable}) == expected
+    assert told_controller(response, {BrokerId(number): AdvertisedAddress("h", 1) for number in reachable}) == expected

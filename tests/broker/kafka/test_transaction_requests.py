@@ -7,20 +7,18 @@ import pytest
 
 from ottla.broker.coordinator.placement import partition_of
 from ottla.broker.group.internal_topic import INTERNAL_TOPIC
-from ottla.broker.kafka.caller import Caller, Hangup
+from ottla.broker.kafka.caller import CloseConnection, KafkaClient
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import ProducerEpoch, ProducerId
-from ottla.protocol.committed_offsets import TransactionOf
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
-    Coordinator,
+from ottla.protocol.committed_offsets import (
     FetchedOffset,
-    FindCoordinatorRequest,
-    FindCoordinatorResponse,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetFetchResponse,
+    TransactionOf,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.transactions import TransactionResponse
 
 from .fake_view import FakeView, code_of, handled
@@ -58,13 +56,13 @@ async def test_an_end_over_an_older_connection_than_the_transaction_is_dropped()
         **{f"v3_and_below_{name}": value for name, value in producer.items()},
         v3_and_below_topics=(topic(name="t", partitions=()),),
     )
-    old, new = Caller("h", "h"), Caller("h", "h")
+    old, new = KafkaClient("h", "h"), KafkaClient("h", "h")
     end = [request_class(ApiKey.END_TXN, version)(**producer, committed=True) for version in (4, 5)]
     await handled(view, add, caller=old)
     await handled(view, end[0], caller=old)
     await handled(view, add, caller=new)
     await handled(view, add, caller=old)
-    with pytest.raises(Hangup):
+    with pytest.raises(CloseConnection):
         await handled(view, end[0], caller=old)
     await handled(view, end[1], caller=old)  # its epoch names its transaction
     await handled(view, end[0], caller=new)

@@ -10,7 +10,7 @@ import pytest
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.testing import cluster
-from ottla.log.batch.records import MAX_DECOMPRESSED_BYTES
+from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
 
 from ...compatibility.differential.batches import GZIP, ZSTD, Batch, Record, decode
 from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in, until

@@ -19,12 +19,12 @@ from ottla.broker.kafka.codec import header as header_module
 from ottla.broker.kafka.codec.header import read_header
 from ottla.broker.kafka.codec.wire import Malformed, topic_id_bytes
 from ottla.broker.kafka.produce import decode_produce
-from ottla.broker.kafka.versions import SERVED, ApiKey
-from ottla.broker.observability.topic_traffic import Traffic
+from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
+from ottla.broker.observability.topic_traffic import TopicStats
 from ottla.broker.security.audit import Audit
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 
 from ..small_quorum import a_batch
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header
@@ -35,8 +35,8 @@ from .test_permissions import connected
 PARTITIONS = 3
 SIZES = (10, 10, 300, 40_000, 10, 70_000, 300)
 """Of the batches in the first two partitions of the topic "filled". Large ones are sent from their file."""
-FETCH_VERSIONS = range(13, SERVED[ApiKey.FETCH].newest + 1)
-PRODUCE_VERSIONS = range(9, SERVED[ApiKey.PRODUCE].newest + 1)
+FETCH_VERSIONS = range(13, SUPPORTED_VERSIONS[ApiKey.FETCH].newest + 1)
+PRODUCE_VERSIONS = range(9, SUPPORTED_VERSIONS[ApiKey.PRODUCE].newest + 1)
 DECLINED = b"declined"
 
 
@@ -68,7 +68,7 @@ class Paths:
     async def _counted(self, topic: str) -> Counter[str]:
         api = self.view.api
         replica = next(each for each in api._manager.replicas.values() if each.name.topic == topic)
-        found = Counter({name: getattr(replica.traffic, name) for name in Traffic.__slots__ if name != "before"})
+        found = Counter({name: getattr(replica.traffic, name) for name in TopicStats.__slots__ if name != "before"})
         found.update({name: sum(api._metrics.counts_of(name)) for name in ("fetch", "produce")})
         found.update(received=api._metrics.bytes_in, sent=api._metrics.bytes_to_consumers)
         return found

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.kafka.router import _handlers
-from ottla.broker.kafka.versions import OF_LOGINS, SERVED, ApiKey, is_flexible
+from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey, is_flexible
 
 from .kio_bytes import every_version, request_class
 
@@ -19,7 +19,7 @@ def test_flexible_encodings_begin_where_the_schemas_say(key: ApiKey, version: in
 
 
 def test_everything_advertised_has_a_handler_and_nothing_else() -> None:
-    assert set(_handlers()) | BY_HAND == set(SERVED)
+    assert set(_handlers()) | BY_HAND == set(SUPPORTED_VERSIONS)
     assert not set(_handlers()) & BY_HAND
 
 
@@ -29,4 +29,4 @@ def test_the_documentation_lists_what_is_served() -> None:
         (name.lower(), int(oldest), int(newest or oldest))
         for name, oldest, newest in re.findall(r"\| (\w+) \| (\d+)(?:-(\d+))? (?=\|)", text)
     }
-    assert told == {(key.name.replace("_", "").lower(), v.oldest, v.newest) for key, v in SERVED.items()}
+    assert told == {(key.name.replace("_", "").lower(), v.oldest, v.newest) for key, v in SUPPORTED_VERSIONS.items()}

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from ottla.broker.lifecycle import catching_up
-from ottla.raft.consensus.voter_set import Endpoint
+from ottla.raft.consensus.voter_set import VoterEndpoint
 
 
 class Channel:
@@ -29,7 +29,7 @@ async def test_the_reason_is_told_once_and_again_when_it_changes(monkeypatch: py
     async def wait_applied(index: int) -> None:
         applied.append(index)
 
-    voters = {1: Endpoint("a", 7080), 2: Endpoint("b", 7080)}
+    voters = {1: VoterEndpoint("a", 7080), 2: VoterEndpoint("b", 7080)}
     parts = cast(Any, SimpleNamespace(channel=channel, node_id=1, voters=voters, wait_applied=wait_applied))
     async with asyncio.timeout(30):
         waiting = asyncio.create_task(catching_up.catch_up(parts, told.put_nowait))

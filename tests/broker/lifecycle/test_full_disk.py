@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.config import Settings
 from ottla.broker.lifecycle import run_registration
 from ottla.broker.lifecycle.startup import NodeStopped
 from ottla.broker.main import run_node
 from ottla.broker.node import Node
+from ottla.broker.settings import Settings
 from ottla.log.environment import storage
 
 pwrite = os.pwrite

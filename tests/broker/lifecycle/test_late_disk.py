@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from ottla.broker.config import Settings
 from ottla.broker.node import Node
+from ottla.broker.settings import Settings
 from ottla.cli.cluster.doctor import examine
 from ottla.client import Client, connect
 

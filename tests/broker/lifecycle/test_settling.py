@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 
 import ottla.client.sync as ottla
-from ottla.broker.lifecycle.settling import Settling
+from ottla.broker.lifecycle.settling import IsrCatchUp
 from ottla.client.testing import cluster
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.raft.metadata.image import Partition, Topic
@@ -26,8 +26,8 @@ def topic(name: str, *in_sync: tuple[BrokerId, ...], replicas: tuple[BrokerId, .
     return Topic(name, TopicId(f"id-of-{name}"), tuple(partitions), {})
 
 
-def settling(*topics: Topic) -> tuple[Settling, dict[str, Topic]]:
-    made = Settling(ME)
+def settling(*topics: Topic) -> tuple[IsrCatchUp, dict[str, Topic]]:
+    made = IsrCatchUp(ME)
     made.begin(topics)
     return made, {each.name: each for each in topics}
 

@@ -8,20 +8,15 @@ import aiohttp
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.http_port import HttpDoor
+from ottla.broker.http_port import HttpServer
 from ottla.broker.node import Node
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.model import TopicId
+from ottla.protocol.admin import CreateTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    CreateTopicRequest,
-    DescribeNodeRequest,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    TopicChanged,
-)
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
+from ottla.protocol.nodes import DescribeNodeRequest
 
 LONG_MS = 300_000
 HANGS_S = 30.0
@@ -48,7 +43,7 @@ async def errors_of(connection: Connection, request: FetchRequest) -> list[Error
 
 async def test_who_waits_for_news_is_answered_and_told_farewell(node: Node, polled: asyncio.Event) -> None:
     async with aiohttp.ClientSession() as session, asyncio.timeout(HANGS_S):
-        connection = await Connection.open(session, "127.0.0.1", node.port, SystemChance())
+        connection = await Connection.open(session, "127.0.0.1", node.port, SystemRandomSource())
         made = (await connection.request(CreateTopicRequest("t", 1, 1, {}), timeout_s=HANGS_S)).message
         assert isinstance(made, TopicChanged)
         while await errors_of(connection, fetch(made.topic_id, 0)) != [ErrorCode.NONE]:
@@ -69,6 +64,6 @@ async def test_who_waits_for_news_is_answered_and_told_farewell(node: Node, poll
 
 async def test_a_stop_begins_with_it(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     finished = asyncio.Event()
-    monkeypatch.setattr(HttpDoor, "finish", lambda door: finished.set())
+    monkeypatch.setattr(HttpServer, "finish", lambda door: finished.set())
     await node.stop()
     assert finished.is_set()

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from prometheus_client.core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from ottla.broker.observability.cluster_state import ClusterState, View
-from ottla.broker.observability.metrics import Metrics, Seconds
+from ottla.broker.observability.cluster_state import ClusterCollector, ClusterView
+from ottla.broker.observability.metrics import LatencyHistogram, Metrics
 from ottla.broker.observability.quorum_syncs import timing_syncs
-from ottla.broker.observability.running_out import RunningOut
-from ottla.broker.observability.topic_traffic import History
+from ottla.broker.observability.running_out import ExpiryCollector
+from ottla.broker.observability.topic_traffic import MetricsHistory
 from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
@@ -37,8 +37,8 @@ def values(families: Iterable[Metric]) -> dict[str, float]:
 
 def state(nodes: int, voters: int, fenced: tuple[int, ...] = (), *, has_leader: bool = True, **image: Any) -> Any:
     brokers = {n: Broker(n, 1, "run", "disk", "h", n, None, n in fenced, False, 1) for n in range(1, nodes + 1)}
-    view = View(replace(empty_image("id", 3), brokers=brokers, **image), range(1, voters + 1), has_leader)
-    return values(ClusterState(lambda: view, "1.2.3").collect())
+    view = ClusterView(replace(empty_image("id", 3), brokers=brokers, **image), range(1, voters + 1), has_leader)
+    return values(ClusterCollector(lambda: view, "1.2.3").collect())
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_an_upgrade_is_unfinished_until_the_level_can_be_used() -> None:
 def test_the_tokens_that_expire_next() -> None:
     tokens = {number.to_bytes(6) * 2: Token("a", 1_000 * number) for number in range(300, 0, -1)}
     clock: Any = SimpleNamespace(now_ms=lambda: 5_000)
-    *_, family = RunningOut(lambda: None, list, clock, lambda: tokens).collect()
+    *_, family = ExpiryCollector(lambda: None, list, clock, lambda: tokens).collect()
     assert [sample.value for sample in family.samples] == list(range(1, 201)), "without those that have expired"
     assert family.samples[0].labels == {"user": "a", "token": "000000000006"}
 
@@ -90,7 +90,7 @@ def test_the_certificate_and_the_fullest_disk(monkeypatch: pytest.MonkeyPatch) -
 
     def found(expires_ms: int | None, *disks: str) -> dict[str, float]:
         clock: Any = SimpleNamespace(now_ms=lambda: 5_000)
-        return values(RunningOut(lambda: expires_ms, lambda: map(Path, disks), clock).collect())
+        return values(ExpiryCollector(lambda: expires_ms, lambda: map(Path, disks), clock).collect())
 
     monkeypatch.setattr(shutil, "disk_usage", usage)
     assert found(65_000, "80", "broken", "10") == {"ottla_tls_expires_seconds": 60, "ottla_disk_free_ratio": 0.1}
@@ -103,7 +103,7 @@ async def test_only_syncs_count_as_syncs() -> None:
         return call()
 
     clock: Any = SimpleNamespace(monotonic=iter((7.0, 7.2)).__next__)
-    wal, taken, expected = WriteAheadLog.__new__(WriteAheadLog), Seconds(), Seconds()
+    wal, taken, expected = WriteAheadLog.__new__(WriteAheadLog), LatencyHistogram(), LatencyHistogram()
     wal._files = SimpleNamespace(sync=lambda: None)  # type: ignore[assignment]
     timed = timing_syncs(at_once, clock, taken)
     assert await timed(lambda: "a snapshot") == "a snapshot"
@@ -125,7 +125,7 @@ async def test_a_late_timer_is_lag(monkeypatch: pytest.MonkeyPatch) -> None:
     virtual = SimpleNamespace(sleep=sleep, get_running_loop=lambda: loop)
     monkeypatch.setattr("ottla.broker.observability.topic_traffic.asyncio", virtual)
     with pytest.raises(asyncio.CancelledError):
-        await History({}, metrics, lambda: 0, lambda: None).run()
+        await MetricsHistory({}, metrics, lambda: 0, lambda: None).run()
     found = values(metrics.collect())
     assert (found["ottla_loop_lag_seconds_count"], found["ottla_loop_lag_seconds_sum"]) == (2, 0.375)
 

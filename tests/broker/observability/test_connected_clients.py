@@ -3,12 +3,12 @@
 import asyncio
 
 from ottla.broker.observability.connected_clients import ConnectedClients, OpenConnection
-from ottla.broker.quota.meter import Meter
+from ottla.broker.quota.meter import QuotaManager
 from ottla.raft.metadata.security.quotas import PRODUCE
 
 
 async def test_a_client_over_its_quota_waits() -> None:
-    meter = Meter()
+    meter = QuotaManager()
     meter.change({(("client-id", "etl"),): {PRODUCE: 100.0}})
     transport = asyncio.Transport()  # it knows neither its socket nor its peer
     clients = ConnectedClients(meter, lambda: 0.0)

@@ -2,19 +2,19 @@
 
 from ottla.broker.observability import topic_traffic
 from ottla.broker.observability.metrics import Metrics
-from ottla.broker.observability.topic_traffic import OF_NODE, OF_TOPIC, STEP_S, STEPS, History, Traffic
+from ottla.broker.observability.topic_traffic import OF_NODE, OF_TOPIC, STEP_S, STEPS, MetricsHistory, TopicStats
 
 
-def grow(traffic: Traffic, written: int, read: int = 0) -> None:
+def grow(traffic: TopicStats, written: int, read: int = 0) -> None:
     traffic.bytes_in += written
     traffic.messages_in += written // 100
     traffic.bytes_out += read
 
 
 def test_rates_are_remembered_for_fifteen_minutes() -> None:
-    orders, metrics = Traffic(), Metrics()
+    orders, metrics = TopicStats(), Metrics()
     lags = iter([None, *range(STEPS)])
-    history = History({"orders": orders, "idle": Traffic()}, metrics, lambda: 2, lambda: next(lags, 0))
+    history = MetricsHistory({"orders": orders, "idle": TopicStats()}, metrics, lambda: 2, lambda: next(lags, 0))
     grow(orders, 5_000, 1_000)
     for _ in range(99):
         metrics.answered("produce", 0.002)
@@ -39,12 +39,12 @@ def test_rates_are_remembered_for_fifteen_minutes() -> None:
 
 
 def test_the_busiest_topics_are_remembered() -> None:
-    topics = {f"t{number}": Traffic() for number in range(topic_traffic.TOPICS_MAX)}
-    history = History(topics, Metrics(), lambda: 0, lambda: None)
+    topics = {f"t{number}": TopicStats() for number in range(topic_traffic.TOPICS_MAX)}
+    history = MetricsHistory(topics, Metrics(), lambda: 0, lambda: None)
     for number, traffic in enumerate(topics.values()):
         grow(traffic, 1_000 + number)
     history.note(STEP_S)
-    topics["quiet"], topics["busy"] = Traffic(), Traffic()
+    topics["quiet"], topics["busy"] = TopicStats(), TopicStats()
     grow(topics["quiet"], 10)
     grow(topics["busy"], 1_000_000)
     history.note(STEP_S)

@@ -18,14 +18,16 @@ import pytest
 from kio.schema.errors import ErrorCode as KafkaError
 from prometheus_client.parser import text_string_to_metric_families
 
-from ottla.broker.kafka.versions import OF_LOGINS, SERVED, ApiKey
+from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.observability.request_contents import error_name, errors_in
 from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import PREFIX, decode_response, encode_frame
-from ottla.protocol.records import DescribeNodeRequest, ProducePartition, ProduceRequest, Request, Response
+from ottla.protocol.nodes import DescribeNodeRequest
+from ottla.protocol.produce import ProducePartition, ProduceRequest
+from ottla.protocol.records import Request, Response
 from ottla.protocol.schemas import SchemasResponse
 from tests.log.builders import batch
 from tests.released.typed_messages import Channel, examples
@@ -108,12 +110,12 @@ def kafka_errors(decoded):
     return own + kafka_errors(tuple(values.values())) if values else []
 
 
-@pytest.mark.parametrize("key", [key for key in SERVED if key not in OF_LOGINS], ids=lambda key: key.name)
+@pytest.mark.parametrize("key", [key for key in SUPPORTED_VERSIONS if key not in OF_LOGINS], ids=lambda key: key.name)
 @pytest.mark.parametrize("mode", ["opened", "secured"])
 def test_every_kafka_request(request, mode, key):
     servers, chance = request.getfixturevalue(mode), random.Random(key)
     with counted_exactly(servers) as found:
-        for version in {SERVED[key].oldest, SERVED[key].newest}:
+        for version in {SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest}:
             for _ in range(4):
                 entity = example(request_class(key, version), chance)
                 if key is ApiKey.PRODUCE and entity.acks == 0:

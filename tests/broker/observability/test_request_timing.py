@@ -14,26 +14,22 @@ from structlog.testing import capture_logs
 from ottla.broker import node as node_module
 from ottla.broker.http.logins.routes import ROUTES
 from ottla.broker.kafka.codec.wire import topic_id_of
-from ottla.broker.kafka.versions import SERVED, ApiKey
+from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.observability import request_metrics
-from ottla.broker.observability.histogram import BUCKETS_S, Seconds, quantile_s
-from ottla.broker.observability.kafka_names import WINDOW_S, Page, RequestLines
+from ottla.broker.observability.histogram import BUCKETS_S, LatencyHistogram, quantile_s
+from ottla.broker.observability.kafka_names import WINDOW_S, MetricsPage, RequestLines
 from ottla.broker.observability.metrics import Metrics
 from ottla.broker.observability.request_contents import named_in
-from ottla.broker.observability.request_metrics import PENDING_MAX, SLOW_LINES_BURST, Timing, waiting_as
+from ottla.broker.observability.request_metrics import PENDING_MAX, SLOW_LINES_BURST, RequestTiming, waiting_as
 from ottla.client import sync
 from ottla.client.testing import cluster
+from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.frames import encode_frame
-from ottla.protocol.groups import CommitPartition, OffsetCommitRequest
-from ottla.protocol.records import (
-    CreateTopicRequest,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    ProduceResponse,
-    Request,
-)
+from ottla.protocol.produce import ProduceResponse
+from ottla.protocol.records import Request
 from tests.log.builders import batch
 from tests.released.typed_messages import Channel, examples
 
@@ -65,7 +61,9 @@ class Node:
 
     def request(self, api, queue=0.0, local=0.0, remote=0.0, send=0.0, protocol="kafka", **more):
         ready_s = self.now_s + queue + local + remote
-        timing = Timing(self.requests.of(protocol, api), CLIENT, self.now_s, "id-1", queue, local, ready_s, **more)
+        timing = RequestTiming(
+            self.requests.of(protocol, api), CLIENT, self.now_s, "id-1", queue, local, ready_s, **more
+        )
         timing.finish(ready_s + send)
 
 
@@ -96,7 +94,7 @@ async def test_steps_of_a_handler_are_local_and_its_waits_are_remote():
             node.now_s += 16
         return "response"
 
-    timing = Timing(node.requests.of("sdk", "x"), None, node.now_s - 1)
+    timing = RequestTiming(node.requests.of("sdk", "x"), None, node.now_s - 1)
     assert await run(timing, handler()) == "response"
     timing.finish(node.now_s + 128)
     wanted = {"queue": 1 + 8, "local": 2 + 16 + 64, "remote": 4, "send": 128, "total": 223, "throttle": 32}
@@ -109,7 +107,7 @@ async def run(timing, handler):
 
 async def test_a_cancellation_reaches_the_handler():
     waited = asyncio.get_running_loop().create_future()
-    task = asyncio.create_task(run(Timing(Node().requests.of("sdk", "x"), None, 0.0), waited))
+    task = asyncio.create_task(run(RequestTiming(Node().requests.of("sdk", "x"), None, 0.0), waited))
     await settle()
     task.cancel()
     await asyncio.wait([task])
@@ -198,7 +196,7 @@ async def test_requests_of_the_sdk():
 
 @pytest.mark.parametrize("durations_s", [[0.0, 0.0005], [*BUCKETS_S, 0.0, 0.3, 11.0, 0.00051]])
 def test_many_durations_count_as_they_do_one_by_one(durations_s):
-    one_by_one, together = Seconds(), Seconds()
+    one_by_one, together = LatencyHistogram(), LatencyHistogram()
     for seconds in durations_s:
         one_by_one.observe(seconds)
     together.observe_all(durations_s)
@@ -239,7 +237,7 @@ def test_kafkas_names_have_the_quantiles_of_recent_requests():
     lines = RequestLines(node.requests)
 
     def scrape(family, labels):
-        page = Page()
+        page = MetricsPage()
         list(lines.add(page, 1))
         return page.families[f"kafka_network_requestmetrics_{family}"][labels]
 
@@ -326,7 +324,7 @@ def test_topics_and_groups_are_found_in_requests_of_all_protocols():
     assert named_in(None, name_of) == ([], [])
 
 
-@pytest.mark.parametrize("key", SERVED, ids=lambda key: key.name)
+@pytest.mark.parametrize("key", SUPPORTED_VERSIONS, ids=lambda key: key.name)
 def test_the_topics_of_each_kafka_request_are_those_that_its_schema_declares(key):
     def declared(value):
         if isinstance(value, tuple):
@@ -339,7 +337,7 @@ def test_the_topics_of_each_kafka_request_are_those_that_its_schema_declares(key
         return found - {"", None}
 
     chance = random.Random(key)
-    for version in [SERVED[key].oldest, SERVED[key].newest] * 10:
+    for version in [SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest] * 10:
         request = example(request_class(key, version), chance)
         assert set(named_in(request, lambda topic_id: "by id").topics) - {"by id"} == declared(request)
 

@@ -6,10 +6,10 @@ Replaced leaders that do not know it continue. The keeper is restored from its r
 import random
 from dataclasses import dataclass, field
 
-from ottla.broker.control.queue_messages import LoadState, MakeState, SharePartitionKey, WriteState
-from ottla.broker.queue.job import Settled, Taken
-from ottla.broker.queue.jobs import Jobs
-from ottla.broker.queue.keeper_shard import KeeperShard
+from ottla.broker.control.queue_messages import InitializeState, ReadState, SharePartitionKey, WriteState
+from ottla.broker.queue.job import AcknowledgeType, AcquiredRange
+from ottla.broker.queue.jobs import InFlightRecords
+from ottla.broker.queue.keeper_shard import ShareCoordinatorShard
 from ottla.broker.queue.limits import ShareLimits
 from ottla.protocol.error_codes import ErrorCode
 
@@ -20,7 +20,7 @@ LOCK_S = 10.0
 @dataclass(eq=False)
 class Leader:
     epoch: int
-    jobs: Jobs
+    jobs: InFlightRecords
     on_its_way: WriteState | None = None
     promised: list = field(default_factory=list)  # (number of the write, the function to call once it is committed)
     fenced: bool = False
@@ -41,7 +41,7 @@ class History:
         self.records = [offset for offset in range(records) if self.chance.random() > 0.15]
         self.end = records
         self.failing = failing
-        self.keeper, self.log = KeeperShard(), []
+        self.keeper, self.log = ShareCoordinatorShard(), []
         self.network: list[tuple[Leader, WriteState]] = []
         self.done: set[int] = set()  # with a confirmed acknowledgement
         self.said_done: set[int] = set()  # with an acknowledgement that some leader accepted
@@ -49,8 +49,8 @@ class History:
         self.attempts: dict[int, int] = {}
         self.takings: dict[int, int] = {}
         self.locked: dict[int, tuple[float, int]] = {}  # the end of the lock, as its worker knows it
-        self.in_hand: list[tuple[Leader, Taken]] = []
-        self.write_to_keeper(MakeState(KEY, 1, 0))
+        self.in_hand: list[tuple[Leader, AcquiredRange]] = []
+        self.write_to_keeper(InitializeState(KEY, 1, 0))
         self.leaders = [self.new_leader(0)]
 
     # --- the keeper ---------------------------------------------------------------------------------------------------
@@ -71,7 +71,7 @@ class History:
         if self.chance.random() < 0.5:
             self.store(self.keeper.old_snapshots(1 << 60))
         first = self.keeper.needed_from
-        self.keeper = KeeperShard()
+        self.keeper = ShareCoordinatorShard()
         for offset, record in enumerate(self.log[first:], first):
             self.keeper.replay(record, 0)
             self.keeper.place(record, offset)
@@ -79,9 +79,9 @@ class History:
     # --- leaders ------------------------------------------------------------------------------------------------------
 
     def new_leader(self, epoch):
-        stored = self.write_to_keeper(LoadState(KEY, epoch))
+        stored = self.write_to_keeper(ReadState(KEY, epoch))
         assert stored.error is ErrorCode.NONE
-        jobs = Jobs(stored.start, lambda: self.limits, self.chance.random)
+        jobs = InFlightRecords(stored.start, lambda: self.limits, self.chance.random)
         jobs.restore(stored, None, self.now_s, int(self.now_s * 1000))
         return Leader(epoch, jobs)
 
@@ -137,9 +137,9 @@ class History:
         together = leader.jobs.acknowledge(taken.first, jobs[-1].last, taking=taken.taking, member=None)
         for each in jobs:
             if together:
-                self.settled(leader, each, Settled.ACK, True)
+                self.settled(leader, each, AcknowledgeType.ACK, True)
             else:
-                self.settle(leader, each, Settled.ACK)
+                self.settle(leader, each, AcknowledgeType.ACK)
 
     def settle(self, leader, taken, how):
         offset = taken.first
@@ -148,14 +148,14 @@ class History:
 
     def settled(self, leader, taken, how, ok):
         offset = taken.first
-        if ok and how is not Settled.RENEW and self.locked.get(offset, (0, 0))[1] == taken.taking:
+        if ok and how is not AcknowledgeType.RENEW and self.locked.get(offset, (0, 0))[1] == taken.taking:
             self.locked.pop(offset)
 
-        if ok and how is Settled.ACK:
+        if ok and how is AcknowledgeType.ACK:
             self.said_done.add(offset)
 
         def answered():
-            if ok and how is Settled.ACK:
+            if ok and how is AcknowledgeType.ACK:
                 self.done.add(offset)
 
         self.decide(leader, answered)
@@ -211,9 +211,17 @@ class History:
                     self.acknowledge(leader, taken)
                     return
                 if chance.random() < self.failing:
-                    how = chance.choice([Settled.RETRY, Settled.REJECT, Settled.RENEW, Settled.GIVE_BACK, None])
+                    how = chance.choice(
+                        [
+                            AcknowledgeType.RETRY,
+                            AcknowledgeType.REJECT,
+                            AcknowledgeType.RENEW,
+                            AcknowledgeType.GIVE_BACK,
+                            None,
+                        ]
+                    )
                 else:
-                    how = Settled.ACK
+                    how = AcknowledgeType.ACK
                 if how is not None:
                     self.settle(leader, taken, how)
             case 9:
@@ -239,7 +247,7 @@ class History:
             while self.network:
                 self.receive(*self.network.pop(0))
             for _, taken in self.in_hand:
-                self.settle(leader, taken, Settled.ACK)
+                self.settle(leader, taken, AcknowledgeType.ACK)
             self.in_hand = []
             self.now_s += LOCK_S / 3
             leader.jobs.expire(self.now_s, int(self.now_s * 1000))

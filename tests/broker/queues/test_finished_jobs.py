@@ -2,27 +2,29 @@
 
 import random
 
-from ottla.broker.control.queue_messages import Kept
-from ottla.broker.queue.finished_jobs import FinishedJobs
+from ottla.broker.control.queue_messages import StoredState
+from ottla.broker.queue.finished_jobs import FinishedRanges
 
 
 def test_finished_jobs_are_like_a_dictionary():
     for seed in range(300):
-        chance, finished, model, start = random.Random(seed), FinishedJobs(), {}, 0
+        chance, finished, model, start = random.Random(seed), FinishedRanges(), {}, 0
         for _ in range(80):
             offset = start + chance.randrange(40)
             match chance.randrange(5):
                 case 0 | 1 if offset not in model:
                     dead = chance.random() < 0.2
                     finished.add(offset, offset, is_dead=dead)
-                    model[offset] = Kept.DEAD if dead else Kept.DONE
+                    model[offset] = StoredState.DEAD if dead else StoredState.DONE
                 case 2:
                     last, keep = (
                         offset + chance.randrange(6),
                         {offset + chance.randrange(6) for _ in range(2)} - set(model),
                     )
                     finished.fill(offset, last, keep=keep)
-                    model.update({o: Kept.DONE for o in range(offset, last + 1) if o not in model and o not in keep})
+                    model.update(
+                        {o: StoredState.DONE for o in range(offset, last + 1) if o not in model and o not in keep}
+                    )
                 case 3 if offset in model:
                     finished.remove(offset)
                     del model[offset]

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.control.queue_messages import JobRange, Kept
+from ottla.broker.control.queue_messages import StateBatch, StoredState
 from ottla.broker.queue import jobs, keeper_shard
-from ottla.broker.queue.job import Settled
+from ottla.broker.queue.job import AcknowledgeType
 
 from . import histories
 
@@ -51,25 +51,25 @@ def late_write_counts(patch):
 
 
 def any_taking_acks(patch):
-    real = jobs.Jobs.settle
-    patch.setattr(jobs.Jobs, "settle", lambda *args, taking, **rest: real(*args, taking=None, **rest))
+    real = jobs.InFlightRecords.settle
+    patch.setattr(jobs.InFlightRecords, "settle", lambda *args, taking, **rest: real(*args, taking=None, **rest))
 
 
 def takings_forgotten(patch):
-    real = jobs.Jobs._restore_one
+    real = jobs.InFlightRecords._restore_one
     patch.setattr(
-        jobs.Jobs,
+        jobs.InFlightRecords,
         "_restore_one",
         lambda self, offset, stored, *now: real(
-            self, offset, JobRange(offset, offset, stored.state, 0, stored.held), *now
+            self, offset, StateBatch(offset, offset, stored.state, 0, stored.held), *now
         ),
     )
 
 
 def locks_end_with_leader(patch):
-    real = jobs.Jobs._restore_one
+    real = jobs.InFlightRecords._restore_one
     patch.setattr(
-        jobs.Jobs,
+        jobs.InFlightRecords,
         "_restore_one",
         lambda self, offset, stored, *now: real(self, offset, replace(stored, held=False), *now),
     )
@@ -85,56 +85,56 @@ def start_skips_held(patch):
             self.start += 1
         self._finished.drop_below(self.start)
 
-    patch.setattr(jobs.Jobs, "_advance", advance)
+    patch.setattr(jobs.InFlightRecords, "_advance", advance)
 
 
 def dying_forgotten(patch):
-    real = jobs.Jobs._restore_one
+    real = jobs.InFlightRecords._restore_one
 
     def restore(self, offset, stored, *now):
-        if stored.state is Kept.DYING:
+        if stored.state is StoredState.DYING:
             self._finished.add(offset, offset, is_dead=True)
         else:
             real(self, offset, stored, *now)
 
-    patch.setattr(jobs.Jobs, "_restore_one", restore)
+    patch.setattr(jobs.InFlightRecords, "_restore_one", restore)
 
 
 def taking_used_twice(patch):
-    real = jobs.Jobs.settle
+    real = jobs.InFlightRecords.settle
 
     def settle(self, offset, how, *rest, **named):
         job = self._job(offset)
         ok = real(self, offset, how, *rest, **named)
-        if ok and how is Settled.GIVE_BACK:
+        if ok and how is AcknowledgeType.GIVE_BACK:
             job.taking, job.uncounted = job.taking - 1, job.uncounted - 1
         return ok
 
-    patch.setattr(jobs.Jobs, "settle", settle)
+    patch.setattr(jobs.InFlightRecords, "settle", settle)
 
 
 def merges_unlike(patch):
-    patch.setattr(JobRange, "continues", lambda self, before: self.first == before.last + 1)
+    patch.setattr(StateBatch, "continues", lambda self, before: self.first == before.last + 1)
 
 
 def limit_only_at_release(patch):
-    patch.setattr(jobs.Jobs, "_is_spent", lambda self, job: False)
+    patch.setattr(jobs.InFlightRecords, "_is_spent", lambda self, job: False)
     patch.setattr(
-        jobs.Jobs,
+        jobs.InFlightRecords,
         "_fail",
         lambda self, offset, job, now_ms, *rest: (self._let_go(job), self._make_available(offset, job, 0, now_ms)),
     )
 
 
 def update_deleted_too_soon(patch):
-    real = keeper_shard.KeeperShard.needed_from.fget
-    patch.setattr(keeper_shard.KeeperShard, "needed_from", property(lambda self: (real(self) or 0) + 1))
+    real = keeper_shard.ShareCoordinatorShard.needed_from.fget
+    patch.setattr(keeper_shard.ShareCoordinatorShard, "needed_from", property(lambda self: (real(self) or 0) + 1))
 
 
 def state_compacted(patch):
     def restore(self):
         newest = {(record.key, type(record.value)): offset for offset, record in enumerate(self.log)}
-        self.keeper = keeper_shard.KeeperShard()
+        self.keeper = keeper_shard.ShareCoordinatorShard()
         for offset in sorted(newest.values()):
             self.keeper.replay(self.log[offset], 0)
             self.keeper.place(self.log[offset], offset)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ottla.broker.control.queue_messages import JobRange, Kept, StateResult
-from ottla.broker.queue.job import Settled
-from ottla.broker.queue.jobs import Jobs
+from ottla.broker.control.queue_messages import StateBatch, StateResult, StoredState
+from ottla.broker.queue.job import AcknowledgeType
+from ottla.broker.queue.jobs import InFlightRecords
 from ottla.broker.queue.limits import ShareLimits
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
@@ -13,8 +13,8 @@ DAY_MS = 86_400_000
 LIMITS = ShareLimits(lock_s=10.0, attempts_max=2)
 
 
-def jobs_with(count: int, limits: ShareLimits = LIMITS) -> Jobs:
-    jobs = Jobs(Offset(0), lambda: limits, lambda: 0.0)
+def jobs_with(count: int, limits: ShareLimits = LIMITS) -> InFlightRecords:
+    jobs = InFlightRecords(Offset(0), lambda: limits, lambda: 0.0)
     jobs.found(Offset(count), [Offset(offset) for offset in range(count)], {}, 0)
     return jobs
 
@@ -23,8 +23,10 @@ def offsets_of(taken):
     return [offset for each in taken for offset in range(each.first, each.last + 1)]
 
 
-@pytest.mark.parametrize(("said", "refused"), [(Settled.ACK, Settled.RETRY), (Settled.REJECT, Settled.ACK)])
-def test_a_repeated_word_is_ok_and_another_one_is_not(said: Settled, refused: Settled) -> None:
+@pytest.mark.parametrize(
+    ("said", "refused"), [(AcknowledgeType.ACK, AcknowledgeType.RETRY), (AcknowledgeType.REJECT, AcknowledgeType.ACK)]
+)
+def test_a_repeated_word_is_ok_and_another_one_is_not(said: AcknowledgeType, refused: AcknowledgeType) -> None:
     jobs = jobs_with(3)
     first, second, _ = offsets_of(jobs.take("worker", 3))
     for job in (second, first):  # behind an unfinished job, and at the beginning
@@ -36,9 +38,9 @@ def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> 
     jobs = jobs_with(8, ShareLimits(attempts_max=4))
     for taking in (1, 2, 3):
         taken = offsets_of(jobs.take("worker", 8, careful=True))
-        assert [jobs.settle(job, Settled.RETRY, 0.0, 0, taking=taking) for job in taken] == [True] * 8
+        assert [jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, taking=taking) for job in taken] == [True] * 8
     (poisoned,) = offsets_of(jobs.take("worker", 8, careful=True))
-    assert jobs.settle(poisoned, Settled.RETRY, 0.0, 0, taking=4)
+    assert jobs.settle(poisoned, AcknowledgeType.RETRY, 0.0, 0, taking=4)
     assert (jobs.counts["dead"], jobs.count_waiting(Offset(8))) == (1, 7)
 
 
@@ -56,7 +58,7 @@ def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone()
 def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:
     jobs = jobs_with(8)
     for job in offsets_of(jobs.take("worker", 8)):
-        jobs.settle(job, Settled.RETRY, 0.0, 0, taking=1)
+        jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, taking=1)
     assert [each.together for each in jobs.take("worker", 8)] == [0] * 8
 
 
@@ -72,11 +74,11 @@ def test_locks_end_by_the_time_that_passes_and_not_by_the_clock_on_the_wall() ->
 
 def test_records_that_replaced_others_are_new_jobs() -> None:
     """After an unclean election, the log has other records from some offset on."""
-    jobs = Jobs(Offset(0), lambda: LIMITS, lambda: 0.0)
+    jobs = InFlightRecords(Offset(0), lambda: LIMITS, lambda: 0.0)
     kept = (
-        JobRange(Offset(0), Offset(0), Kept.AVAILABLE, 1, held=True),
-        JobRange(Offset(1), Offset(5), Kept.DONE, 1),
-        JobRange(Offset(6), Offset(6), Kept.DYING, 2),
+        StateBatch(Offset(0), Offset(0), StoredState.AVAILABLE, 1, held=True),
+        StateBatch(Offset(1), Offset(5), StoredState.DONE, 1),
+        StateBatch(Offset(6), Offset(6), StoredState.DYING, 2),
     )
     jobs.restore(StateResult(ErrorCode.NONE, number=7, jobs=kept), Offset(3), 0.0, 0)
     jobs.found(Offset(8), [Offset(offset) for offset in range(jobs.next_to_look_at, 8)], {}, 0)
@@ -100,13 +102,13 @@ def test_jobs_taken_together_can_be_settled_in_any_parts() -> None:
     assert jobs.acknowledge(Offset(4), Offset(5), taking=1, member="worker")
     assert not jobs.acknowledge(Offset(3), Offset(6), taking=1, member="worker"), "some are done already"
     assert not jobs.acknowledge(Offset(0), Offset(1), taking=1, member="another")
-    assert jobs.settle(Offset(7), Settled.RETRY, 0.0, 0, taking=1, delay_ms=0)
+    assert jobs.settle(Offset(7), AcknowledgeType.RETRY, 0.0, 0, taking=1, delay_ms=0)
     jobs.expire(20.0, 20_000)
     again = jobs.take("another", 10)
     assert offsets_of(again) == [0, 1, 2, 3, 6, 7, 8, 9]
     assert {each.attempt for each in again} == {2}
-    assert [(each.first, each.last, each.state) for each in jobs.write().jobs if each.state is Kept.DONE] == [
-        (4, 5, Kept.DONE)
+    assert [(each.first, each.last, each.state) for each in jobs.write().jobs if each.state is StoredState.DONE] == [
+        (4, 5, StoredState.DONE)
     ]
 
 

@@ -1,7 +1,7 @@
-from ottla.broker.config import Settings
 from ottla.broker.group.group_configs import describe_configs, limits_with
 from ottla.broker.group.outcome import GroupLimits
 from ottla.broker.queue.limits import ShareLimits, share_limits
+from ottla.broker.settings import Settings
 from ottla.raft.metadata.group_configs import GROUP_CONFIGS
 
 

@@ -2,8 +2,8 @@
 
 import random
 
-from ottla.broker.control.queue_messages import JobRange, Kept
-from ottla.broker.queue.ranges import JobRanges, merged
+from ottla.broker.control.queue_messages import StateBatch, StoredState
+from ottla.broker.queue.ranges import StateBatches, merged
 
 
 def as_jobs(ranges):
@@ -17,13 +17,13 @@ def as_jobs(ranges):
 def test_ranges_are_like_a_dictionary_of_jobs():
     for seed in range(300):
         chance = random.Random(seed)
-        ranges, jobs, start = JobRanges(), {}, 0
+        ranges, jobs, start = StateBatches(), {}, 0
         for _ in range(60):
             first = start + chance.randrange(30)
-            new = JobRange(
+            new = StateBatch(
                 first,
                 first + chance.randrange(8),
-                chance.choice([Kept.AVAILABLE, Kept.DONE]),
+                chance.choice([StoredState.AVAILABLE, StoredState.DONE]),
                 chance.randrange(3),
                 chance.random() < 0.2,
             )
@@ -31,7 +31,7 @@ def test_ranges_are_like_a_dictionary_of_jobs():
                 continue
             ranges.put(new)
             jobs.update(as_jobs([new]))
-            jobs = {offset: job for offset, job in jobs.items() if job != (Kept.AVAILABLE, 0, False, 0, 0)}
+            jobs = {offset: job for offset, job in jobs.items() if job != (StoredState.AVAILABLE, 0, False, 0, 0)}
             if chance.random() < 0.1:
                 start += chance.randrange(5)
                 ranges.drop_below(start)
@@ -42,14 +42,14 @@ def test_ranges_are_like_a_dictionary_of_jobs():
 
 
 def test_neighbours_merge_only_if_they_are_alike():
-    base = JobRange(1, 2, Kept.AVAILABLE, 1)
-    assert merged([base, JobRange(3, 4, Kept.AVAILABLE, 1)]) == [JobRange(1, 4, Kept.AVAILABLE, 1)]
+    base = StateBatch(1, 2, StoredState.AVAILABLE, 1)
+    assert merged([base, StateBatch(3, 4, StoredState.AVAILABLE, 1)]) == [StateBatch(1, 4, StoredState.AVAILABLE, 1)]
     for other in (
-        JobRange(4, 4, Kept.AVAILABLE, 1),
-        JobRange(3, 4, Kept.DONE, 1),
-        JobRange(3, 4, Kept.AVAILABLE, 2),
-        JobRange(3, 4, Kept.AVAILABLE, 1, held=True),
-        JobRange(3, 4, Kept.AVAILABLE, 1, not_before_ms=5),
-        JobRange(3, 4, Kept.AVAILABLE, 1, uncounted=1),
+        StateBatch(4, 4, StoredState.AVAILABLE, 1),
+        StateBatch(3, 4, StoredState.DONE, 1),
+        StateBatch(3, 4, StoredState.AVAILABLE, 2),
+        StateBatch(3, 4, StoredState.AVAILABLE, 1, held=True),
+        StateBatch(3, 4, StoredState.AVAILABLE, 1, not_before_ms=5),
+        StateBatch(3, 4, StoredState.AVAILABLE, 1, uncounted=1),
     ):
         assert merged([base, other]) == [base, other]

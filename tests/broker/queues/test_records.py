@@ -2,19 +2,28 @@
 
 import pytest
 
-from ottla.broker.control.queue_messages import JobRange, Kept
-from ottla.broker.coordinator.record_wire import BadRecord
-from ottla.broker.queue.records import Snapshot, StateRecord, Update, decode_record, encode_record
+from ottla.broker.control.queue_messages import StateBatch, StoredState
+from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
+from ottla.broker.queue.records import ShareSnapshot, ShareUpdate, StateRecord, decode_record, encode_record
 from ottla.broker.queue.share_states import SharePartitionKey
 
 KEY = SharePartitionKey("g", "AAAAAAAAAAEAAAAAAAAAAg", 3)
 SNAPSHOT = StateRecord(
     KEY,
-    Snapshot(
-        1, 2, 7, 100, 1000, 2000, (JobRange(100, 100, Kept.AVAILABLE, 1), JobRange(101, 105, Kept.DONE, 1)), 5, 0, 7
+    ShareSnapshot(
+        1,
+        2,
+        7,
+        100,
+        1000,
+        2000,
+        (StateBatch(100, 100, StoredState.AVAILABLE, 1), StateBatch(101, 105, StoredState.DONE, 1)),
+        5,
+        0,
+        7,
     ),
 )
-UPDATE = StateRecord(KEY, Update(1, 7, 100, (JobRange(106, 106, Kept.AVAILABLE, 2, held=True),), 5))
+UPDATE = StateRecord(KEY, ShareUpdate(1, 7, 100, (StateBatch(106, 106, StoredState.AVAILABLE, 2, held=True),), 5))
 GOLDEN_SNAPSHOT = (
     "00000001670000000000000001000000000000000200000003",
     "0000000000010000000200000007000000000000006400000000000003e800000000000007d0030000000000000064000000000000006400"
@@ -34,8 +43,11 @@ def test_records_are_those_of_kafkas_classes(record, golden):
 
 
 def test_all_fields_survive():
-    jobs = (JobRange(5, 9, Kept.AVAILABLE, 300, False, 1_700_000_000_000, 7), JobRange(12, 12, Kept.DYING, 5))
-    for value in (Update(3, 4, None, jobs, 0, 2**40), Snapshot(3, 4, 5, 5, 1, 2, jobs, 1, 9, 4), None):
+    jobs = (
+        StateBatch(5, 9, StoredState.AVAILABLE, 300, False, 1_700_000_000_000, 7),
+        StateBatch(12, 12, StoredState.DYING, 5),
+    )
+    for value in (ShareUpdate(3, 4, None, jobs, 0, 2**40), ShareSnapshot(3, 4, 5, 5, 1, 2, jobs, 1, 9, 4), None):
         assert decode_record(*encode_record(StateRecord(KEY, value))) == StateRecord(KEY, value)
 
 
@@ -43,5 +55,5 @@ def test_records_of_later_releases_are_passed_over_and_bad_ones_named():
     key, value = encode_record(SNAPSHOT)
     assert decode_record(b"\0\x09" + key[2:], value) is None
     for bad in (b"\0\x01" + value[2:], value[:-3], value.replace(b"\x02\0\x01\0", b"\x07\0\x01\0")):
-        with pytest.raises(BadRecord):
+        with pytest.raises(BadCoordinatorRecord):
             decode_record(key, bad)

@@ -30,14 +30,14 @@ async def until_it_starts_at(client, offset):
 
 
 async def test_jobs_are_deleted_when_all_groups_have_finished_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    trim, trimmed = trimming.Trimming.trim, threading.Semaphore(0)
+    trim, trimmed = trimming.ConsumedRetention.trim, threading.Semaphore(0)
 
-    def count(self: trimming.Trimming) -> None:
+    def count(self: trimming.ConsumedRetention) -> None:
         trim(self)
         trimmed.release()
 
     monkeypatch.setattr(trimming, "TRIM_S", 0.05)
-    monkeypatch.setattr(trimming.Trimming, "trim", count)
+    monkeypatch.setattr(trimming.ConsumedRetention, "trim", count)
     with cluster(nodes=1) as servers:
         async with asyncio.timeout(SECONDS_MAX), ottla.connect(servers) as client:
             configs = {"retention.groups": "mails, bills"}

@@ -7,9 +7,9 @@ import pytest
 
 from ottla.broker.quota import meter as meter_module
 from ottla.broker.quota.allowance import BURST_S, Allowance
-from ottla.broker.quota.meter import IDLE_S, Meter
+from ottla.broker.quota.meter import IDLE_S, QuotaManager
 from ottla.broker.quota.precedence import quota_of
-from ottla.raft.metadata.security.quotas import Entity
+from ottla.raft.metadata.security.quotas import QuotaEntity
 
 PRODUCE = "producer_byte_rate"
 
@@ -39,7 +39,7 @@ def test_who_pauses_as_told_gets_exactly_the_quota(seed: int) -> None:
 
 
 def test_the_first_quota_that_is_set_counts() -> None:
-    order: list[Entity] = [
+    order: list[QuotaEntity] = [
         (("client-id", "c"), ("user", "u")),
         (("client-id", ""), ("user", "u")),
         (("user", "u"),),
@@ -59,7 +59,7 @@ def test_the_first_quota_that_is_set_counts() -> None:
 
 
 def test_clients_share_an_allowance_or_have_their_own() -> None:
-    meter = Meter()
+    meter = QuotaManager()
     assert not meter.is_set
     meter.change({(("user", "u"),): {PRODUCE: 1.0}, (("client-id", ""), ("user", "")): {PRODUCE: 1.0}})
     assert (meter.is_set, meter.counts_time) == (True, False)
@@ -73,7 +73,7 @@ def test_clients_share_an_allowance_or_have_their_own() -> None:
 
 
 def test_each_address_has_its_connections() -> None:
-    meter = Meter()
+    meter = QuotaManager()
     meter.change({(("ip", ""),): {"connection_creation_rate": 0.1}, (("ip", "h"),): {"connection_creation_rate": 1.0}})
     assert [meter.connect("g", 0.0) for _ in range(2)] == [0, pytest.approx(10.0)]
     assert [meter.connect("h", 0.0) for _ in range(11)] == [0.0] * 10 + [1.0]
@@ -81,7 +81,7 @@ def test_each_address_has_its_connections() -> None:
 
 def test_what_is_remembered_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(meter_module, "KNOWN_MAX", 3)
-    meter = Meter()
+    meter = QuotaManager()
     meter.change({(("user", ""),): {PRODUCE: 1.0}})
     for user in "abcd":
         meter.use(PRODUCE, user, "", 20.0, 0.0)

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ottla.broker.api.log_directories import LogDirectoriesApi
+from ottla.broker.errors import ApiError
 from ottla.broker.replication.directory_moves import DirectoryMoves
-from ottla.broker.replication.replica import Refused
 from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.broker.security.audit import Audit
 from ottla.log.errors import StorageFailed
@@ -212,6 +212,6 @@ async def test_wrong_moves_are_refused_with_their_cause(broker: TwoDisks) -> Non
 
 
 async def test_nothing_moves_at_the_first_level() -> None:
-    with pytest.raises(Refused, match="level 2") as refused:
+    with pytest.raises(ApiError, match="level 2") as refused:
         await TwoDisks(SmallQuorum(A)).ask(TARGET)
     assert refused.value.error is ErrorCode.UNSUPPORTED_VERSION

@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ottla.broker.api.batch_gate import BatchGate
+from ottla.broker.api.batch_gate import BatchValidator
 from ottla.broker.api.produce import PendingProduce
 from ottla.broker.api.record_sampling import BatchSource
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher
@@ -14,7 +14,8 @@ from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import LeaderEpoch
 from ottla.log.partition.flush_promise import PROMISE_FILE
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchResult, ProducePartition, ProduceRequest, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
+from ottla.protocol.produce import ProducePartition, ProduceRequest
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, UnfenceBroker
 
 from ...simulation.crashing_storage import CrashingStorage
@@ -51,7 +52,7 @@ def produce(broker: OneBroker, acks: int = -1) -> asyncio.Task:
     data = a_batch()
     request = ProduceRequest(acks, 60_000, (ProducePartition(TOPIC, 0, len(data)),))
     pending = PendingProduce(
-        broker.manager, BatchGate(broker.manager.run_blocking, None, broker.manager.clock), request, BatchSource()
+        broker.manager, BatchValidator(broker.manager.run_blocking, None, broker.manager.clock), request, BatchSource()
     )
     pending.append([memoryview(data)])
     return asyncio.create_task(pending.response())

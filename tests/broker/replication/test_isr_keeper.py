@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.broker.replication.isr_changes import CHECK_INTERVAL_S, CHECKS_IN_LAG, IsrKeeper
+from ottla.broker.replication.isr_changes import CHECK_INTERVAL_S, CHECKS_IN_LAG, AlterPartitionManager
 from tests.simulation.loop import SimulatedLoop
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum
@@ -16,7 +16,7 @@ def test_checks_are_rare_while_all_are_in_sync_and_frequent_while_one_can_join()
         await broker.start()
         checks, leader = [], broker.replica().leader
         leader.propose_isr = lambda now_s, eligible: checks.append(loop.time())
-        keeper = IsrKeeper(broker.manager, None, broker.clock, None)
+        keeper = AlterPartitionManager(broker.manager, None, broker.clock, None)
         task = asyncio.create_task(keeper.run())
         await asyncio.sleep(broker.manager.lag_s_max - 0.01)
         assert len(checks) == CHECKS_IN_LAG

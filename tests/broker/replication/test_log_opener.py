@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.concurrency.background_tasks import BackgroundTasks
-from ottla.broker.replication.log_opener import LOGS_PER_CALL, OPENING_MAX, LogOpener
+from ottla.broker.replication.log_opener import OPENING_MAX, OPENS_PER_CALL, LogOpener
 from ottla.log.errors import StorageFailed
 
 
@@ -43,7 +43,7 @@ def opening(number: int, opened: list[int]) -> Callable[[], Any]:
 
 async def test_many_logs_take_little_room_in_the_executor_and_each_has_its_own_outcome() -> None:
     bugs: list[BaseException] = []
-    executor, opened, count = Executor(), [], 5 * LOGS_PER_CALL
+    executor, opened, count = Executor(), [], 5 * OPENS_PER_CALL
     opener = LogOpener(executor, BackgroundTasks(bugs.append))
     tasks = [asyncio.create_task(opener.open(opening(number, opened))) for number in range(count)]
     await asyncio.sleep(0)
@@ -52,7 +52,7 @@ async def test_many_logs_take_little_room_in_the_executor_and_each_has_its_own_o
         assert len(executor.waiting) <= OPENING_MAX
         before = len(opened)
         await executor.run()
-        assert len(opened) - before <= OPENING_MAX * LOGS_PER_CALL
+        assert len(opened) - before <= OPENING_MAX * OPENS_PER_CALL
     outcomes = await asyncio.gather(*tasks, return_exceptions=True)
     assert opened == [number for number in range(count) if number != 3]
     assert [outcome for outcome in outcomes if not isinstance(outcome, StorageFailed)] == opened

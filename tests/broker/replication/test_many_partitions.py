@@ -76,7 +76,7 @@ async def test_checkpoints_are_written_once_for_all_deleted_partitions():
 
 @pytest.mark.parametrize("topic", ["new", "old"])
 async def test_a_new_partition_does_not_wait_for_a_queue_of_deletions(topic, monkeypatch):
-    monkeypatch.setattr(log_remover, "LOGS_PER_CALL", 1)
+    monkeypatch.setattr(log_remover, "REMOVALS_PER_CALL", 1)
     broker = await broker_with(1, others=60)
     one_thread = asyncio.Lock()
 

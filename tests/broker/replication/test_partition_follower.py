@@ -6,7 +6,7 @@ from ottla.broker.replication.partition_follower import PartitionFollower
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import DivergingEpoch, FetchResult
+from ottla.protocol.fetch import DivergingEpoch, FetchResult
 
 TOPIC = TopicId("t" * 22)
 

@@ -7,17 +7,17 @@ import msgspec
 import pytest
 
 from ottla.broker.replication import deletion_writer, replica_fetcher
-from ottla.broker.replication.replica_fetcher import Fetchers, ReplicaFetcher
+from ottla.broker.replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ottla.broker.replication.throttle import TokenBucket
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, ResponseFrame
-from ottla.protocol.records import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.short_fetches import (
+    CompactPosition,
+    CompactResponse,
     PartitionNumbers,
-    Position,
-    ShortAnswer,
     decode_answer,
     decode_question,
     encode_answer,
@@ -36,7 +36,7 @@ class FakeLink:
         self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
         self.sent_short = 0
         self.closed = False
-        self.on_answer: Callable[[ResponseFrame | ShortAnswer], None] | None = None
+        self.on_answer: Callable[[ResponseFrame | CompactResponse], None] | None = None
         self.on_end: Callable[[str], None] | None = None
         self.numbers = PartitionNumbers()
         self.known: dict[TopicIdPartition, FetchPartition] = {}
@@ -51,7 +51,7 @@ class FakeLink:
             self.known[key] = asked
         self.sent.put_nowait(request)
 
-    def send_short(self, positions: Sequence[Position]) -> None:
+    def send_short(self, positions: Sequence[CompactPosition]) -> None:
         self.sent_short += 1
         asked = []
         for number, offset in decode_question(encode_question(positions)):
@@ -92,7 +92,7 @@ class World:
         self.links: asyncio.Queue[FakeLink] = asyncio.Queue()
         self.made = 0
         self.bugs: asyncio.Queue[BaseException] = asyncio.Queue()
-        self.fetchers = Fetchers(self.make)
+        self.fetchers = ReplicaFetcherManager(self.make)
 
     def make(self, leader) -> ReplicaFetcher:
         self.made += 1

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from ottla.broker.errors import ApiError
 from ottla.broker.replication import replica_manager
-from ottla.broker.replication.replica import Refused
 from ottla.log.errors import StorageFull
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -53,7 +53,7 @@ async def test_no_role_is_taken_before_this_incarnation_is_registered(quorum):
     replica = broker.replica()
     assert replica.leader is None
     assert replica.follower is None
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         replica.append(memoryview(a_batch()), need_all=False)
     assert refused.value.error is ErrorCode.NOT_LEADER_OR_FOLLOWER
 
@@ -101,7 +101,7 @@ async def test_images_that_come_while_a_log_opens_decide_its_role(quorum):
     quorum.create("t", TOPIC, A, B)
     broker.manager.apply_image(quorum.image)
     assert broker.manager.find(TopicIdPartition(TOPIC, 0)) is None
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         broker.manager.require(TOPIC, 0)
     assert refused.value.error.retriable
     quorum.decide(FenceBroker(A, quorum.epochs[A]))  # B leads before our log is open
@@ -201,7 +201,7 @@ async def test_a_damaged_log_takes_only_its_replica_out_of_service(quorum):
     await broker.start()
     assert list(broker.manager.offline) == [TopicIdPartition(TOPIC, 0)]
     assert broker.replica(OTHER).leader is not None
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         broker.manager.require(TOPIC, 0)
     assert refused.value.error is ErrorCode.KAFKA_STORAGE_ERROR
     quorum.decide(DeleteTopic(TOPIC))
@@ -218,7 +218,7 @@ async def test_what_is_asked_of_the_wrong_broker_says_what_the_image_knows(quoru
         (TOPIC, 1, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
         (TOPIC, 0, ErrorCode.NOT_LEADER_OR_FOLLOWER),
     ):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(ApiError) as refused:
             broker.manager.require(topic_id, partition)
         assert refused.value.error is error
     assert broker.manager.leader_of(TOPIC, 0) == (B, 0)
@@ -280,7 +280,7 @@ async def test_a_log_that_a_full_disk_kept_shut_opens_once_there_is_room(quorum,
     quorum.create("t", TOPIC, A)
     await broker.see()
     assert list(broker.manager.offline) == [TopicIdPartition(TOPIC, 0)]
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         broker.manager.require(TOPIC, 0)
     assert refused.value.error is ErrorCode.KAFKA_STORAGE_ERROR
     broker.storage.capacity = None

@@ -2,7 +2,7 @@
 
 from hypothesis import given, strategies as st
 
-from ottla.broker.replication.waiting_requests import AckQueue
+from ottla.broker.replication.waiting_requests import ProducePurgatory
 from ottla.log.model import Offset
 
 
@@ -10,7 +10,7 @@ from ottla.log.model import Offset
     st.lists(st.tuples(st.integers(0, 50), st.booleans()), max_size=60),
 )
 def test_release_is_exactly_what_a_scan_would_find(steps):
-    queue: AckQueue[tuple[int, int]] = AckQueue()
+    queue: ProducePurgatory[tuple[int, int]] = ProducePurgatory()
     model: list[tuple[int, int]] = []
     for number, (offset, add) in enumerate(steps):
         if add:
@@ -26,7 +26,7 @@ def test_release_is_exactly_what_a_scan_would_find(steps):
 
 
 def test_one_that_gave_up_is_forgotten():
-    queue: AckQueue[str] = AckQueue()
+    queue: ProducePurgatory[str] = ProducePurgatory()
     queue.add(Offset(1), "a")
     queue.add(Offset(2), "b")
     queue.discard("a")

@@ -12,16 +12,18 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ottla.broker.errors import ApiError
 from ottla.broker.replication.partition_follower import PartitionFollower
 from ottla.broker.replication.partition_leader import PartitionLeader
 from ottla.broker.replication.partition_reads import read
-from ottla.broker.replication.replica import Refused, Replica
+from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_session import ReplicaSession
-from ottla.log.batch.records import BatchBuilder, batches_in
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.records import batches_in
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, FetchResult, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
 from ottla.protocol.short_fetches import decode_answer, decode_question, encode_question
 from ottla.raft.metadata.commands import (
     AlterPartition,
@@ -35,7 +37,7 @@ from ottla.raft.metadata.commands import (
     encode_command,
 )
 from ottla.raft.metadata.image import MetadataImage, Partition
-from ottla.raft.metadata.results import Refused as QuorumRefused, Registered, Result, decode_result
+from ottla.raft.metadata.results import CommandResult, Refused as QuorumRefused, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ...simulation.crashing_storage import CrashingStorage
@@ -149,7 +151,7 @@ class World:
 
     # --- the quorum --------------------------------------------------------------------------------------------------
 
-    def decide(self, body: Body, asker: Node | None = None) -> tuple[Result, int]:
+    def decide(self, body: Body, asker: Node | None = None) -> tuple[CommandResult, int]:
         index = len(self.history)
         requester = None
         if asker is not None and asker.epoch is not None:
@@ -341,7 +343,7 @@ class World:
         batch.append(None, value, timestamp_ms=1)
         try:
             result = node.replica.append(memoryview(batch.build()), need_all=True)
-        except Refused:
+        except ApiError:
             return
         self.counts["produced"] += 1
         node.replica.when_committed(Offset(result.last_offset + 1), Write(self, value, result.base_offset))

@@ -17,7 +17,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from ottla.broker.tls.contexts import Files
+from ottla.broker.tls.contexts import CertificateFiles
 
 CURVES: Mapping[str, ec.EllipticCurve] = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
 AUDIENCE = "ottla"
@@ -48,7 +48,7 @@ class Issuer:
     ``keys`` are the published keys, ``status`` is that of its answers, and ``paths`` has the path of each request.
     """
 
-    def __init__(self, files: Files) -> None:
+    def __init__(self, files: CertificateFiles) -> None:
         self.ca = str(files.ca)
         self.keys = [public_jwk("one")]
         self.paths: list[str] = []

@@ -13,7 +13,7 @@ import pytest
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security import audit as audit_module
 from ottla.broker.security.audit import AGAIN_MS, Audit, acting
-from ottla.broker.security.trial import Lack
+from ottla.broker.security.trial import MissingPermission
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, RequestFailed, sync
 from ottla.client.testing import LocalCluster, cluster
@@ -21,7 +21,7 @@ from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 
 A: Any = SimpleNamespace(principal="User:a", host="h", program="p", port="sdk")
-READ = Lack("read", "topic", "orders")
+READ = MissingPermission("read", "topic", "orders")
 
 
 def taken(audit: Audit) -> list[Any]:
@@ -34,7 +34,7 @@ def test_the_same_refusal_is_noted_once_a_minute() -> None:
     for _ in range(3):
         audit.refused(A, READ, lambda: "deny")
         audit.used(A, READ)
-    audit.refused(A, Lack("write", "topic", "orders"), str)
+    audit.refused(A, MissingPermission("write", "topic", "orders"), str)
     assert [(line.outcome, line.operation, line.detail) for line in taken(audit)] == [
         ("refused", "read", "deny"),
         ("allowed", "read", ""),
@@ -53,7 +53,7 @@ def test_lines_that_nobody_writes_are_dropped_and_counted(monkeypatch: pytest.Mo
     assert ([line.detail for line in taken(audit)], audit.dropped) == (["0", "1"], 3)
     monkeypatch.setattr(audit_module, "KNOWN_MAX", 1)
     for name in "abc":
-        audit.refused(A, Lack("read", "topic", name), str)
+        audit.refused(A, MissingPermission("read", "topic", name), str)
     assert (len(taken(audit)), audit.dropped) == (1, 5)
 
 

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from ottla.broker.security.authorizer import Authorizer, Decision
+from ottla.broker.security.authorizer import AuthorizationResult, Authorizer
 from ottla.raft.metadata.security.state import AclEntry, Credential, Operation, Security, User
 
 OPERATIONS: tuple[Operation, ...] = (
@@ -73,13 +73,13 @@ def test_random_entries_decide_as_for_a_naive_matcher(seed: int) -> None:
             assert decided.entry in matching
             assert lenient.decide(*question) == decided  # type: ignore[arg-type]
         else:
-            assert decided == Decision(False)
+            assert decided == AuthorizationResult(False)
             exist = any(
                 each.resource_type == kind
                 and (name.startswith(each.name) if each.pattern_type == "prefixed" else each.name in (name, "*"))
                 for each in acls
             )
-            assert lenient.decide(*question) == Decision(not exist)  # type: ignore[arg-type]
+            assert lenient.decide(*question) == AuthorizationResult(not exist)  # type: ignore[arg-type]
 
 
 def test_the_rules_by_example() -> None:

@@ -14,25 +14,25 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from ottla.broker.config import Settings
-from ottla.broker.http.logins.routes import ROUTES, Rule
-from ottla.broker.http_port import HttpDoor
+from ottla.broker.http.logins.routes import ROUTES, RouteProtection
+from ottla.broker.http_port import HttpServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.observability.metrics import Metrics
 from ottla.broker.security.http_logins import HttpLogins
 from ottla.broker.security.remembered_mode import RememberedMode
+from ottla.broker.settings import Settings
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync
 from ottla.client.administration.upgrade import _save
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.frames import decode_response
 from ottla.protocol.records import ErrorResponse
 from ottla.raft.membership.forming_desk import FORMING_PATH
-from ottla.raft.membership.joining import JoinDesk
-from ottla.raft.membership.survey import RecoveryDesk
+from ottla.raft.membership.joining import JoinHandler
+from ottla.raft.membership.survey import RecoveryHandler
 from ottla.raft.metadata.security.state import NO_SECURITY, Security
 from ottla.wire.upgrade import open_stream
 from tests.broker.kafka.kio_bytes import request_class
@@ -134,7 +134,7 @@ def test_a_changed_user_is_cut_off_and_others_are_not(secured: Secured) -> None:
 async def test_the_first_release_gets_the_code_that_it_knows(secured: Secured) -> None:
     async with aiohttp.ClientSession() as session:
         url = f"http://{secured.servers.servers[0]}/v1/stream"
-        stream = await open_stream(session, url, SystemChance(), message_bytes_max=1 << 20)
+        stream = await open_stream(session, url, SystemRandomSource(), message_bytes_max=1 << 20)
         answer = decode_response(await stream.receive_bytes()).message
         assert isinstance(answer, ErrorResponse)
         assert answer.error == 31
@@ -174,16 +174,16 @@ def test_a_node_that_starts_lets_nobody_in_before_it_knows_the_users(tmp_path: P
 
 def test_every_path_has_a_row() -> None:
     async def routes() -> set[tuple[str, str]]:
-        desk: Any = SimpleNamespace(add_routes=lambda app: app.router.add_post(FORMING_PATH, JoinDesk(None).handle))
-        logins = HttpLogins(lambda: NO_SECURITY, None, SystemClock(), SystemChance())
-        door = HttpDoor(
+        desk: Any = SimpleNamespace(add_routes=lambda app: app.router.add_post(FORMING_PATH, JoinHandler(None).handle))
+        logins = HttpLogins(lambda: NO_SECURITY, None, SystemClock(), SystemRandomSource())
+        door = HttpServer(
             SimpleNamespace(),
             Settings(),
             Metrics(),
             budgets(),
             desk,
-            JoinDesk(None),
-            RecoveryDesk(None, SystemChance()),
+            JoinHandler(None),
+            RecoveryHandler(None, SystemRandomSource()),
             logins,
         )  # type: ignore[arg-type]
         named = ((route.method, route.resource) for route in door._app.router.routes())
@@ -195,7 +195,7 @@ def test_every_path_has_a_row() -> None:
 CLOSED = [
     route
     for route, rule in ROUTES.items()
-    if rule not in (Rule.PUBLIC, Rule.FORMING, Rule.PROOF) and route[1] != "/v1/stream"
+    if rule not in (RouteProtection.PUBLIC, RouteProtection.FORMING, RouteProtection.PROOF) and route[1] != "/v1/stream"
 ]
 QUERIES = {
     ("GET", "/v1/topics/{topic}/search"): "?find=x",

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ottla.broker.security import access as access_module, failures as failures_module
-from ottla.broker.security.access import Access
+from ottla.broker.security.access import AccessControl
 from ottla.broker.security.failures import FORGOTTEN_S, FailedLogins
 from ottla.broker.security.plain import TooManyLogins
 from ottla.raft.metadata.security.state import AclEntry, Mode, Security
@@ -32,7 +32,7 @@ def test_each_failure_is_answered_later_than_the_one_before() -> None:
 
 
 async def test_an_address_with_many_failures_that_wait_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(failures_module, "WAITING_MAX", 2)
+    monkeypatch.setattr(failures_module, "DELAYED_MAX", 2)
     failed = FailedLogins(lambda: 0.0)
 
     async def fail(host: str) -> None:
@@ -50,7 +50,7 @@ async def test_an_address_with_many_failures_that_wait_is_busy(monkeypatch: pyte
 
 @pytest.mark.parametrize(("mode", "allowed"), [("open", True), ("trial", True), ("on", False)])
 def test_only_in_mode_on_are_permissions_needed(mode: Mode, allowed: bool) -> None:
-    access = Access(lambda: Security(mode=mode, acls=frozenset({READ})))
+    access = AccessControl(lambda: Security(mode=mode, acls=frozenset({READ})))
     assert access.may("User:a", "h", "read", "topic", "orders")
     assert access.may("User:a", "h", "write", "topic", "orders") is allowed
     assert access.is_on is not allowed
@@ -66,7 +66,7 @@ def test_a_decision_counts_until_the_metadata_changes(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(access_module, "Authorizer", Counting)
     state = [Security(mode="on", acls=frozenset({READ}))]
-    access = Access(lambda: state[0])
+    access = AccessControl(lambda: state[0])
     for _ in range(3):
         assert access.may("User:a", "h", "read", "topic", "orders")
     assert len(decisions) == 1

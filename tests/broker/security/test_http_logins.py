@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.http.logins.routes import ROUTES, Rule
+from ottla.broker.http.logins.routes import ROUTES, RouteProtection
 from ottla.broker.security import failures
 from ottla.broker.security.accounts import LoginFailed
 from ottla.broker.security.http_logins import CHALLENGE_MS, HttpLogins
 from ottla.broker.security.session_tokens import LIFE_MS
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from tests.log.builders import HandClock
 
 from .accounts import Cluster, ScramClient, user
@@ -24,7 +24,7 @@ class Node:
     def __init__(self) -> None:
         self.cluster, self.clock = Cluster(a=user("secret")), HandClock()
         self.cluster.security = replace(self.cluster.security, mode="on")
-        self.logins = HttpLogins(lambda: self.cluster.security, b"s" * 32, self.clock, SystemChance())
+        self.logins = HttpLogins(lambda: self.cluster.security, b"s" * 32, self.clock, SystemRandomSource())
 
     def caller(self, authorization: str, host: str = "10.0.0.8") -> str:
         return asyncio.run(self.logins.caller(authorization, host)).principal
@@ -46,7 +46,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 
 
 def test_only_these_paths_are_public() -> None:
-    public = {path for path, rule in ROUTES.items() if rule is Rule.PUBLIC}
+    public = {path for path, rule in ROUTES.items() if rule is RouteProtection.PUBLIC}
     health = {("GET", f"/health/{name}") for name in ("live", "ready", "settled")}
     console = {("GET", "/"), ("GET", "/console/{version}/{name}")}
     assert public == {*health, *console, ("GET", "/v1/ca"), ("POST", "/v1/login")}

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.security.accounts import Login, LoginFailed
+from ottla.broker.security.accounts import Authentication, LoginFailed
 from ottla.broker.security.bearer import Tokens
 from ottla.broker.security.issuer.keys import FRESH_S, KEPT_S, RETRY_S, UNKNOWN_S
 from ottla.broker.security.issuer.tokens import issued_tokens
 from ottla.broker.security.issuer.verification import ALGORITHMS
-from ottla.broker.tls.contexts import Files
+from ottla.broker.tls.contexts import CertificateFiles
 from ottla.protocol.errors import ConfigError
 from tests.certificates import node_files
 from tests.log.builders import HandClock
@@ -43,7 +43,7 @@ class Node:
         self.verified += 1
         return check()
 
-    async def login(self, token: str) -> Login:
+    async def login(self, token: str) -> Authentication:
         return await self.tokens.login(token.encode())
 
     async def refuses(self, token: str, why: str = ".") -> None:
@@ -52,12 +52,12 @@ class Node:
 
 
 @pytest.fixture(scope="module")
-def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
+def files(tmp_path_factory: pytest.TempPathFactory) -> CertificateFiles:
     return node_files(tmp_path_factory.mktemp("issuer"))
 
 
 @pytest.fixture
-def issuer(files: Files, monkeypatch: pytest.MonkeyPatch) -> Iterator[Issuer]:
+def issuer(files: CertificateFiles, monkeypatch: pytest.MonkeyPatch) -> Iterator[Issuer]:
     with Issuer(files) as running:
         monkeypatch.setenv("SSL_CERT_FILE", running.ca)
         yield running

@@ -15,7 +15,7 @@ import pytest
 
 from ottla.broker.api.security import checks
 from ottla.broker.security import session_tokens
-from ottla.broker.security.accounts import Login
+from ottla.broker.security.accounts import Authentication
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync
 from ottla.client.testing import LocalCluster, cluster
@@ -184,6 +184,6 @@ def test_the_consoles_token_proves_less_than_the_password(ann: User) -> None:
 
 def test_the_consoles_token_lasts_twelve_hours() -> None:
     tokens = session_tokens.SessionTokens(Cluster(a=user("secret")).accounts, KEY, of_console=True)
-    token, end_ms = tokens.make(Login("a", 1), 0), 12 * 3_600_000
-    assert tokens.login(token, end_ms - 1) == Login("a", 1, None, end_ms, is_console=True)
+    token, end_ms = tokens.make(Authentication("a", 1), 0), 12 * 3_600_000
+    assert tokens.login(token, end_ms - 1) == Authentication("a", 1, None, end_ms, is_console=True)
     assert tokens.login(token, end_ms) is None

@@ -15,7 +15,7 @@ from aiohttp.test_utils import TestServer
 
 import ottla.client as ottla
 from ottla.client import AuthenticationFailed, ConnectFailed, sync
-from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.visitors import HttpAuthenticator
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.rest.access import guard
 from ottla.connect.workers.rest.problems import problems
@@ -60,7 +60,7 @@ async def status(url: str, user: str = "", method: str = "GET") -> int:
 
 
 @asynccontextmanager
-async def worker(visitors: Visitors, secret: str | None) -> Any:
+async def worker(visitors: HttpAuthenticator, secret: str | None) -> Any:
     """Open a worker's port without the worker."""
     site = web.Application(middlewares=[problems, guard(secret, visitors)])
 
@@ -76,7 +76,7 @@ async def worker(visitors: Visitors, secret: str | None) -> Any:
 async def test_a_worker_for_connectors_takes_logins(secured: Secured, secret: str | None) -> None:
     async with (
         ottla.connect(secured.servers, token=secured.tokens["viewer"]) as client,
-        worker(Visitors(client.cluster), secret) as url,
+        worker(HttpAuthenticator(client.cluster), secret) as url,
     ):
         found = {
             (user, method): await status(url, f"Bearer {secured.tokens[user]}", method)
@@ -101,7 +101,7 @@ async def test_a_worker_for_connectors_takes_logins(secured: Secured, secret: st
 
 async def test_a_streams_application_takes_logins(secured: Secured) -> None:
     async with ottla.connect(secured.servers, token=secured.tokens["viewer"]) as client:
-        visitors = Visitors(client.cluster)
+        visitors = HttpAuthenticator(client.cluster)
         check = partial(visitors.check, operation="read", resource="group:counts")
         figures: Any = type("Figures", (), {"page": lambda self: b""})()
         async with http_port("127.0.0.1:0", figures, check=check) as address:
@@ -119,7 +119,7 @@ async def test_in_a_trial_a_program_of_this_machine_needs_no_permission(secured:
         await client.admin.set_security_mode("trial")
         try:
             for secret, expected in ((None, (200, 200)), (SECRET, (401, 403))):
-                async with worker(Visitors(client.cluster), secret) as url:
+                async with worker(HttpAuthenticator(client.cluster), secret) as url:
                     nobody = f"Bearer {secured.tokens['nobody']}"
                     assert (await status(url), await status(url, nobody)) == expected
         finally:
@@ -129,16 +129,16 @@ async def test_in_a_trial_a_program_of_this_machine_needs_no_permission(secured:
 async def test_a_password_is_not_taken_from_the_network(secured: Secured) -> None:
     async with ottla.connect(secured.servers, token=secured.tokens["viewer"]) as client:
         with pytest.raises(AuthenticationFailed, match="only from this machine"):
-            await Visitors(client.cluster).check("Basic x", "10.0.0.8", "describe", "cluster")
+            await HttpAuthenticator(client.cluster).check("Basic x", "10.0.0.8", "describe", "cluster")
 
 
 async def test_in_mode_open_everybody_may_also_while_no_node_answers() -> None:
     servers = await asyncio.to_thread(cluster().__enter__)
     try:
         async with ottla.connect(servers) as client:
-            visitors = Visitors(client.cluster)
+            visitors = HttpAuthenticator(client.cluster)
             with pytest.raises(ConnectFailed):
-                await Visitors(NoNodes()).check(None, "127.0.0.1", "alter", "cluster")  # type: ignore[arg-type]
+                await HttpAuthenticator(NoNodes()).check(None, "127.0.0.1", "alter", "cluster")  # type: ignore[arg-type]
             assert await visitors.check(None, "127.0.0.1", "alter", "cluster") == (None, "open", True)
             await asyncio.to_thread(servers.kill, 1)
             assert (await visitors.check(None, "127.0.0.1", "describe", "cluster")).allowed

@@ -9,28 +9,18 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from ottla.broker.api.security.checks import Checks
-from ottla.broker.api.security.permissions import PERMISSIONS, Need, Nothing, Shown
-from ottla.broker.security.access import Access
-from ottla.broker.security.accounts import Login
+from ottla.broker.api.security.checks import RequestAuthorizer
+from ottla.broker.api.security.permissions import PERMISSIONS, Filtered, NoPermission, PerRequest
+from ottla.broker.security.access import AccessControl
+from ottla.broker.security.accounts import Authentication
 from ottla.broker.security.caller import Caller, own_transactions
+from ottla.protocol.committed_offsets import OffsetFetchRequest
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import ConsumerGroupHeartbeatRequest, OffsetFetchRequest
-from ottla.protocol.records import (
-    ErrorResponse,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    FetchResult,
-    MetadataRequest,
-    MetadataResponse,
-    ProducePartition,
-    ProduceRequest,
-    ProduceResponse,
-    ProduceResult,
-    Request,
-    TopicMetadata,
-)
+from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
+from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.records import ErrorResponse, Request
 from ottla.protocol.schemas import SchemasRequest
 from ottla.raft.metadata.security.state import AclEntry, Security
 
@@ -58,8 +48,8 @@ class Behind:
 
     def __init__(self, *acls: AclEntry, mode: str = "on") -> None:
         security = Security(mode, acls=frozenset(acls))  # type: ignore[arg-type]
-        caller = Caller(Access(lambda: security), Cluster().accounts, "10.0.0.1", Login("a", 1))
-        self.checks = Checks(caller, self.begin, lambda: IMAGE)
+        caller = Caller(AccessControl(lambda: security), Cluster().accounts, "10.0.0.1", Authentication("a", 1))
+        self.checks = RequestAuthorizer(caller, self.begin, lambda: IMAGE)
         self.asked: list[Any] = []
 
     async def begin(self, request: Any, body: memoryview) -> Any:
@@ -122,7 +112,7 @@ def test_every_request_has_a_row() -> None:
 @pytest.mark.parametrize("request_type", PERMISSIONS, ids=lambda kind: kind.__name__)
 def test_without_an_entry_a_user_gets_nothing(request_type: type) -> None:
     row = PERMISSIONS[request_type]
-    if any(isinstance(need, Nothing) for need in row) or all(isinstance(need, Shown) for need in row):
+    if any(isinstance(need, NoPermission) for need in row) or all(isinstance(need, Filtered) for need in row):
         return
     behind, request = Behind(), sample(request_type)
     if request_type is ProduceRequest:
@@ -204,7 +194,7 @@ def test_a_list_has_only_what_may_be_seen() -> None:
     behind = Behind(entry("group:g", "read"), entry("topic:orders", "read"))
 
     async def offsets(request: Any, body: memoryview) -> Any:
-        from ottla.protocol.groups import FetchedOffset, OffsetFetchResponse
+        from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchResponse
 
         return OffsetFetchResponse(ErrorCode.NONE, (FetchedOffset("orders", 0), FetchedOffset("secret", 0))), []
 
@@ -221,7 +211,7 @@ def test_the_ids_of_transactions_over_http_belong_to_their_user() -> None:
 
 def test_every_row_says_something() -> None:
     assert all(PERMISSIONS.values())
-    assert any(isinstance(need, Need) for row in PERMISSIONS.values() for need in row)
+    assert any(isinstance(need, PerRequest) for row in PERMISSIONS.values() for need in row)
 
 
 def test_who_may_write_to_a_topic_may_register_its_schemas_in_any_context() -> None:

@@ -22,28 +22,28 @@ from ottla.broker.api import dispatch
 from ottla.broker.api.backup.api import BackupApi
 from ottla.broker.api.fetch import LongPolls
 from ottla.broker.api.groups import GroupsApi
-from ottla.broker.api.new_partitions import NewPartitions
-from ottla.broker.api.produce_wait import BegunProduce
-from ottla.broker.api.transaction_gate import TransactionGate
+from ottla.broker.api.new_partitions import NewPartitionWaiter
+from ottla.broker.api.produce_wait import DelayedProduce
+from ottla.broker.api.transaction_gate import TransactionVerifier
 from ottla.broker.http.events import EventStream
 from ottla.broker.http.rest.search import _Search
 from ottla.broker.kafka.codec.entities import uuid_of
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.queue.queues import Queues
+from ottla.broker.queue.queues import SharePartitionManager
 from ottla.broker.security.reauthorization import Reauthorization
 from ottla.client import TransactionAborted, sync
 from ottla.client.cluster import visitors
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.protocol.backup.requests import HoldForBackupRequest, ReadLogRequest, ReadMetadataRequest
 from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol, SyncGroupRequest
+from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import OffsetFetchRequest
+from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.jobs import TakeJobsRequest
 from ottla.protocol.queues import OpenQueueRequest
-from ottla.protocol.records import FetchPartition, FetchRequest
 from ottla.streams import App
-from ottla.streams.queries.answers import Answers
+from ottla.streams.queries.answers import QueryService
 from ottla.streams.queries.events import _Reader
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
@@ -207,7 +207,7 @@ async def sdk_fetch(scene: Scene) -> Start:
 
 async def sdk_jobs(scene: Scene) -> Start:
     await scene.open_queue()
-    scene.waits_in(Queues, "_wait")
+    scene.waits_in(SharePartitionManager, "_wait")
     return sdk_error(scene, TakeJobsRequest(scene.name, scene.topic_id, (0,), 1, 1 << 20, 60_000))
 
 
@@ -229,7 +229,7 @@ async def sdk_committed_offsets(scene: Scene) -> Start:
 
 
 async def sdk_transactional_produce(scene: Scene) -> Start:
-    scene.hold(TransactionGate, "_admit")
+    scene.hold(TransactionVerifier, "_admit")
 
     async def start() -> str:
         with pytest.raises(TransactionAborted) as raised:
@@ -295,7 +295,7 @@ def share_error(response: Any) -> str:
 
 async def kafka_share_fetch(scene: Scene) -> Start:
     await scene.open_queue()
-    scene.waits_in(Queues, "_wait")
+    scene.waits_in(SharePartitionManager, "_wait")
 
     async def start() -> str:
         return share_error(await scene.kafka(share_fetch(scene, 0, timedelta(0)), share_fetch(scene, 1, MINUTE)))
@@ -360,7 +360,7 @@ def produce(scene: Scene, partition: int) -> Start:
 
 
 async def kafka_produce_to_a_new_partition(scene: Scene) -> Start:
-    scene.hold(NewPartitions, "wait")
+    scene.hold(NewPartitionWaiter, "wait")
 
     async def start() -> str:
         producing = asyncio.ensure_future(produce(scene, 1)())
@@ -378,7 +378,7 @@ async def kafka_produce_to_a_new_partition(scene: Scene) -> Start:
 
 async def http_lease(scene: Scene) -> Start:
     await scene.open_queue()
-    scene.waits_in(Queues, "_wait")
+    scene.waits_in(SharePartitionManager, "_wait")
     return lambda: scene.http("POST", f"/v1/queues/{scene.name}/groups/{scene.name}/leases", json={"wait_s": 60})
 
 
@@ -437,7 +437,7 @@ async def streams_query(scene: Scene) -> Start:
         scene.waits.set()
         await asyncio.Event().wait()
 
-    scene.patch.setattr(Answers, "entries", wait)
+    scene.patch.setattr(QueryService, "entries", wait)
     return lambda: scene.http("GET", url)
 
 
@@ -456,8 +456,8 @@ async def streams_events(scene: Scene) -> Start:
 async def connector_with_a_slow_body(scene: Scene) -> Start:
     await scene.admin.admin.grant("a", "alter", "cluster")
     scene.patch.setattr(visitors, "REMEMBERED_S", 0.0)
-    url = await scene.opened.enter_async_context(worker(visitors.Visitors(scene.admin.cluster), None))
-    check = visitors.Visitors.check
+    url = await scene.opened.enter_async_context(worker(visitors.HttpAuthenticator(scene.admin.cluster), None))
+    check = visitors.HttpAuthenticator.check
 
     async def noted(*arguments: Any, **more: Any) -> Any:
         visit = await check(*arguments, **more)
@@ -469,7 +469,7 @@ async def connector_with_a_slow_body(scene: Scene) -> Start:
         await asyncio.to_thread(scene.released.wait)
         yield b"}"
 
-    scene.patch.setattr(visitors.Visitors, "check", noted)
+    scene.patch.setattr(visitors.HttpAuthenticator, "check", noted)
     return lambda: scene.http("PUT", url, data=body())
 
 
@@ -569,7 +569,7 @@ async def test_a_batch_that_is_appended_gets_its_real_result(
 ) -> None:
     """It waits for its replicas. An authorization error would claim that it is not stored."""
     async with scene_of(servers, monkeypatch) as scene:
-        scene.hold(BegunProduce, "response")
+        scene.hold(DelayedProduce, "response")
         revoke = lambda: scene.admin.admin.revoke("a", "write", f"topic:{scene.name}")  # noqa: E731
         assert await outcome_after(scene, produce(scene, 0), revoke) == "NONE"
         assert await produce(scene, 0)() == TOPIC

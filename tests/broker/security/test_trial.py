@@ -10,7 +10,7 @@ from ottla.broker.api.security.trial import list_refusals
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security import trial as trial_module
 from ottla.broker.security.authorizer import Authorizer
-from ottla.broker.security.trial import NO_LOGIN, Lack, Source, Trial
+from ottla.broker.security.trial import NO_LOGIN, MissingPermission, Trial, TrialClient
 from ottla.client import sync
 from ottla.client.cluster.program import program
 from ottla.client.testing import LocalCluster, cluster
@@ -20,8 +20,8 @@ from ottla.raft.metadata.security.state import AclEntry, Security
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 
-READ = Lack("read", "topic", "orders")
-A, NOBODY = Source("User:a", "p", "h"), Source("User:ANONYMOUS", "p", "h")
+READ = MissingPermission("read", "topic", "orders")
+A, NOBODY = TrialClient("User:a", "p", "h"), TrialClient("User:ANONYMOUS", "p", "h")
 
 
 def test_refusals_are_counted_until_the_client_logs_in() -> None:
@@ -29,7 +29,7 @@ def test_refusals_are_counted_until_the_client_logs_in() -> None:
     for source in (NOBODY, A, NOBODY):
         trial.note(source, READ)
     assert list(trial) == [(NOBODY, READ, (2, 2)), (A, READ, (1, 1))]
-    trial.logged_in(Source("User:a", "p", "other"), "User:ANONYMOUS")
+    trial.logged_in(TrialClient("User:a", "p", "other"), "User:ANONYMOUS")
     assert len(list(trial)) == 2, "the program at this address has not moved"
     trial.logged_in(A, "User:ANONYMOUS")
     assert list(trial) == [(A, READ, (1, 1))]
@@ -41,7 +41,7 @@ def test_only_so_many_are_remembered_and_others_are_counted(monkeypatch: pytest.
     monkeypatch.setattr(trial_module, "SHOWN_MAX", 2)
     trial = Trial(lambda: 0)
     for name in "abca":
-        trial.note(A, Lack("read", "topic", name))
+        trial.note(A, MissingPermission("read", "topic", name))
     assert ([lack.name for _, lack, _ in trial], trial.left_out) == (["a", "b"], 1)
     trial.logged_in(A, "User:a")
     trial.note(A, READ)
@@ -50,7 +50,12 @@ def test_only_so_many_are_remembered_and_others_are_counted(monkeypatch: pytest.
 
 def test_a_refusal_is_not_listed_once_it_is_allowed() -> None:
     trial = Trial(lambda: 0)
-    for lack in (NO_LOGIN, READ, Lack("create", "topic", "new"), Lack("write", "topic", "orders")):
+    for lack in (
+        NO_LOGIN,
+        READ,
+        MissingPermission("create", "topic", "new"),
+        MissingPermission("write", "topic", "orders"),
+    ):
         trial.note(A, lack)
     acls = {("topic", "orders", "read"), ("cluster", "kafka-cluster", "create")}
     entries = (AclEntry(kind, name, "literal", "User:a", "*", operation, "allow") for kind, name, operation in acls)  # type: ignore[arg-type]

@@ -24,12 +24,12 @@ from ottla.broker.tls.between_nodes import NodesContext
 from ottla.broker.tls.machine import names_of_this_machine
 from ottla.client import ConfigError, ConnectFailed, OttlaError, sync
 from ottla.client.cluster import worker_port
-from ottla.client.cluster.visitors import Visitors
+from ottla.client.cluster.visitors import HttpAuthenticator
 from ottla.client.cluster.worker_port import TlsOptions, WorkerTls, serving
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.start import run_worker
-from ottla.protocol.records import DescribeNodeResponse
+from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.streams import App
 from ottla.streams.queries.others import OtherWorkers
 from ottla.streams.roster.reading import read_roster
@@ -157,7 +157,7 @@ async def test_workers_of_an_application_ask_each_other_over_tls(
 async def test_logins_from_other_machines_need_tls(secured: Secured) -> None:
     token, password = f"Bearer {secured.tokens['admin']}", "Basic YWRtaW46bG9uZyBzZWNyZXQ="
     async with secured.connect("worker") as client:
-        visitors = Visitors(client.cluster)
+        visitors = HttpAuthenticator(client.cluster)
         for login in (token, password):
             assert (await visitors.check(login, "10.0.0.8", "alter", "cluster", has_tls=True)).user == "admin"
         with pytest.raises(OttlaError, match="only over TLS"):
@@ -171,7 +171,7 @@ async def test_the_workers_client_certificate_is_not_its_callers(secured: Secure
     file.write_bytes(client_certificate(authority_of(SECRET), "admin", datetime.now(UTC), timedelta(days=1)))
     async with ottla.connect(secured.servers, ca=secured.ca, cert=file) as client:
         with pytest.raises(ottla.AuthenticationFailed):
-            await Visitors(client.cluster).check(None, "127.0.0.1", "alter", "cluster")
+            await HttpAuthenticator(client.cluster).check(None, "127.0.0.1", "alter", "cluster")
 
 
 async def test_a_running_worker_gets_its_certificate_when_the_cluster_is_secured(
@@ -181,7 +181,7 @@ async def test_a_running_worker_gets_its_certificate_when_the_cluster_is_secured
     async with ottla.connect(secured.servers, token=secured.tokens["admin"]) as client:
         await client.admin.set_security_mode("open")
         try:
-            tls = WorkerTls(Visitors(client.cluster), "counts", "127.0.0.1")
+            tls = WorkerTls(HttpAuthenticator(client.cluster), "counts", "127.0.0.1")
             async with port_of(tls) as address:
                 assert tls.context is None
                 await client.admin.set_security_mode("trial")
@@ -217,7 +217,7 @@ async def test_a_certificate_of_ones_own_is_read_again(tmp_path: Path, monkeypat
 
 async def test_a_worker_poses_neither_as_a_node_nor_as_a_worker_of_another_group(secured: Secured) -> None:
     async with secured.connect("worker") as client:
-        visitors = Visitors(client.cluster)
+        visitors = HttpAuthenticator(client.cluster)
         own, other = (WorkerTls(visitors, group, "127.0.0.1") for group in ("counts", "other"))
         async with port_of(own) as address:
             peer = await own.peer(address, has_tls=True)
@@ -237,7 +237,7 @@ async def test_a_worker_poses_neither_as_a_node_nor_as_a_worker_of_another_group
 
 async def issued(secured: Secured, user: str, **wanted: Any) -> tuple[int, dict[str, Any]]:
     async with secured.connect(user) as client:
-        visitors = Visitors(client.cluster)
+        visitors = HttpAuthenticator(client.cluster)
         body = {"group": "counts", "public_key": worker_port._new_key()[1], **wanted}
         headers = await visitors.headers()
         return await visitors.request("POST", "/v1/worker-certificates", headers, json=body, timeout=worker_port.ISSUE)

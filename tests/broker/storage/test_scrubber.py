@@ -9,7 +9,7 @@ from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.storage.scrubber import SUSPECT_PAUSE_S, Scrubber
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from tests.simulation.crashing_storage import SeededChance
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.tls.authority import ShortSecret, authority_of, client_certificate, node_certificate
-from ottla.broker.tls.contexts import BadCertificate, Files, client_context, load
-from ottla.broker.tls.issue import NotIssued, Order, issue
+from ottla.broker.tls.contexts import BadCertificate, CertificateFiles, client_context, load
+from ottla.broker.tls.issue import CertificateRequest, NotIssued, issue
 from ottla.broker.tls.machine import names_of_this_machine
-from ottla.broker.tls.sources import RENEWED_MS, GivenFiles, OwnCertificate
+from ottla.broker.tls.sources import RENEWED_MS, ConfiguredFiles, OwnCertificate
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 URI = "urn:ottla:cluster:node:1"
@@ -36,9 +36,9 @@ def stored(directory: Path, content: bytes, name: str = "node.pem") -> Path:
     return path
 
 
-def files(directory: Path, content: bytes) -> Files:
+def files(directory: Path, content: bytes) -> CertificateFiles:
     ca = stored(directory, authority_of(SECRET).pem, "ca.pem")
-    return Files(stored(directory, content), None, ca)
+    return CertificateFiles(stored(directory, content), None, ca)
 
 
 def test_a_certificate_has_the_names_of_its_node(tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
         with pytest.raises(BadCertificate, match=why):
             load(files(tmp_path, content))
     with pytest.raises(BadCertificate, match="No such file"):
-        load(Files(tmp_path / "missing", None, None))
+        load(CertificateFiles(tmp_path / "missing", None, None))
     with pytest.raises(BadCertificate, match="no certificate of a CA"):
         client_context(stored(tmp_path, key))
 
@@ -105,12 +105,12 @@ def test_a_node_makes_a_certificate_once_and_renews_it_after_60_days(tmp_path: P
 
 def test_the_process_that_makes_certificates_says_why_it_cannot(tmp_path: Path) -> None:
     with pytest.raises(NotIssued, match="a CA needs 32"):
-        issue(Order(b"short", None, str(tmp_path), "node", [], URI), "")
-    assert "short" not in repr(Order(b"short", None, str(tmp_path), "node", [], URI))
+        issue(CertificateRequest(b"short", None, str(tmp_path), "node", [], URI), "")
+    assert "short" not in repr(CertificateRequest(b"short", None, str(tmp_path), "node", [], URI))
 
 
 def test_given_files_have_news_when_they_change(tmp_path: Path) -> None:
-    given = GivenFiles(files(tmp_path, node_certificate(authority_of(SECRET), "n", ["h"], URI, datetime.now(UTC))))
+    given = ConfiguredFiles(files(tmp_path, node_certificate(authority_of(SECRET), "n", ["h"], URI, datetime.now(UTC))))
     loaded = given.load()
     assert not given.has_news(loaded)
     (tmp_path / "node.pem").write_bytes(b"half")

@@ -24,7 +24,7 @@ from ottla.client.testing import LocalCluster, _free_ports, cluster
 from ottla.raft.peers import session as module
 from ottla.raft.peers.http_proof import NONCE_HEADER, TLS_HEADER, is_relayed
 from ottla.raft.peers.session import PeerSession
-from ottla.wire.stream import Stream
+from ottla.wire.stream import WebSocketStream
 from tests.certificates import SECRET, node_files
 
 
@@ -160,21 +160,21 @@ class Load:
 
 
 @pytest.fixture
-def streams(monkeypatch: pytest.MonkeyPatch) -> list[Stream]:
+def streams(monkeypatch: pytest.MonkeyPatch) -> list[WebSocketStream]:
     """Return a list of all streams that nodes and clients open."""
-    made: list[Stream] = []
-    init = Stream.__init__
+    made: list[WebSocketStream] = []
+    init = WebSocketStream.__init__
 
-    def remember(stream: Stream, *arguments: Any, **options: Any) -> None:
+    def remember(stream: WebSocketStream, *arguments: Any, **options: Any) -> None:
         init(stream, *arguments, **options)
         made.append(stream)
 
-    monkeypatch.setattr(Stream, "__init__", remember)
+    monkeypatch.setattr(WebSocketStream, "__init__", remember)
     return made
 
 
 def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
-    tmp_path: Path, streams: list[Stream], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "cluster.key").write_bytes(SECRET)
     (tmp_path / "cluster.key").chmod(0o600)
@@ -219,7 +219,7 @@ def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
 
 
 def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
-    tmp_path: Path, streams: list[Stream], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until they have read the metadata, the nodes know the mode from their disks, or from nodes that refuse them."""
     key = tmp_path / "cluster.key"

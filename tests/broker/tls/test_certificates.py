@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from ottla.broker.tls import certificates as module
 from ottla.broker.tls.certificates import Certificates
 from ottla.broker.tls.contexts import BadCertificate
-from ottla.broker.tls.sources import GivenFiles
+from ottla.broker.tls.sources import ConfiguredFiles
 from tests.certificates import SECRET, node_files, trusting
 
 TIME_S = 60
@@ -30,7 +30,7 @@ def in_thread(call: Callable[[], Any]) -> Awaitable[Any]:
 async def test_a_bad_certificate_is_refused_and_the_old_one_serves_on(tmp_path: Path) -> None:
     files = node_files(tmp_path)
     certificates = Certificates(in_thread)
-    certificates.source = GivenFiles(files)
+    certificates.source = ConfiguredFiles(files)
     told: list[str] = []
     certificates.when_ready(lambda: told.append("ready"))
     await certificates.begin()
@@ -66,7 +66,7 @@ async def test_a_certificate_that_is_missing_at_first_is_taken_later(
     content = files.certificate.read_bytes()
     files.certificate.unlink()
     certificates, ready = Certificates(in_thread), asyncio.Event()
-    certificates.source = GivenFiles(files)
+    certificates.source = ConfiguredFiles(files)
     certificates.when_ready(ready.set)
     with pytest.raises(BadCertificate):
         await certificates.begin()

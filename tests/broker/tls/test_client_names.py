@@ -110,10 +110,10 @@ def test_the_rules_apply_to_certificates_of_a_foreign_ca(tmp_path: Path) -> None
     alice = client_certificate(authority_of(SECRET), "Alice", datetime.now(UTC), timedelta(days=1))
     (tmp_path / "alice.pem").write_bytes(alice)
     from ottla.broker.tls.client_names import client_certificates
-    from ottla.broker.tls.contexts import Files, load
+    from ottla.broker.tls.contexts import CertificateFiles, load
 
     clients = client_certificates("required", "RULE:^CN=(.*)$/$1/L")
-    loaded = load(Files(certificate, None, ca), clients)
+    loaded = load(CertificateFiles(certificate, None, ca), clients)
     assert (loaded.kafka.verify_mode, loaded.server.verify_mode) == (ssl.CERT_REQUIRED, ssl.CERT_OPTIONAL)
     assert clients.user_of(is_own_ca=False)({"subject": ((("commonName", "Alice"),),)}) == "alice"
     with pytest.raises(ConfigError, match=r"tls\.client\.auth"):

@@ -9,10 +9,10 @@ import pytest
 
 from ottla.broker.api.backup.api import BackupApi
 from ottla.broker.coordinator.backup_hold import BackupHold
-from ottla.broker.coordinator.outcome import Declined
+from ottla.broker.errors import ApiError
 from ottla.broker.txn.coordinator import TRANSACTION_TOPIC, TransactionCoordinator
-from ottla.broker.txn.records import EPOCH_MAX, Transaction, TransactionRecord
-from ottla.broker.txn.shard import Outcome, TransactionLimits
+from ottla.broker.txn.records import EPOCH_MAX, TransactionMetadata, TransactionRecord
+from ottla.broker.txn.shard import TransactionLimits, TransactionResult
 from ottla.log.model import ProducerId
 from ottla.protocol.backup.requests import HeldForBackup, HoldForBackupRequest
 from ottla.protocol.error_codes import ErrorCode
@@ -56,7 +56,7 @@ class Coordinating:
     async def _create(self) -> None:
         raise AssertionError("the topic exists")
 
-    async def _end(self, name: str, transaction: Transaction, epoch: int, leads: object) -> bool:
+    async def _end(self, name: str, transaction: TransactionMetadata, epoch: int, leads: object) -> bool:
         await self.reaches_leaders.wait()
         return True
 
@@ -65,7 +65,7 @@ class Coordinating:
 
     async def _confirm(self) -> None:
         if not self.is_heard:
-            raise Declined(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the quorum does not answer")
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the quorum does not answer")
 
     async def ask(self, request: TransactionRequest) -> TransactionResponse:
         while (response := await self.coordinator.answer(request)).error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
@@ -150,7 +150,7 @@ async def test_the_next_coordinator_knows_the_new_id_of_a_producer_without_epoch
     await here.ask(InitTransactionsRequest("id", 60_000))
     shard = here.coordinator.hosted("id")
     used_up = shard.state.transactions["id"]._replace(epoch=EPOCH_MAX)
-    shard.carry_out(Outcome([TransactionRecord("id", used_up)]))
+    shard.carry_out(TransactionResult([TransactionRecord("id", used_up)]))
     await here.ask(AddToTransactionRequest("id", used_up.producer_id, EPOCH_MAX, PARTITIONS, version=2))
     ended = await here.ask(EndTransactionRequest("id", used_up.producer_id, EPOCH_MAX, True, 2))
     assert (ended.error, ended.producer_epoch) == (ErrorCode.NONE, 0)

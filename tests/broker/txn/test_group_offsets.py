@@ -5,15 +5,15 @@ from typing import Any
 
 from ottla.client import connect
 from ottla.client.testing import cluster
-from ottla.protocol.committed_offsets import TransactionOf
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.committed_offsets import (
     CommitPartition,
-    FindCoordinatorRequest,
     OffsetCommitRequest,
     OffsetFetchRequest,
     OffsetPartition,
+    TransactionOf,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import FindCoordinatorRequest
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
 
 STARTING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)

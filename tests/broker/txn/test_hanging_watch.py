@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from ottla.broker.control.transaction_messages import KnownTransaction
-from ottla.broker.replication.replica import Refused
-from ottla.broker.txn.hanging import HangingTransactions, Open
-from ottla.broker.txn.hanging_watch import GRACE_S, HangingWatch
+from ottla.broker.errors import ApiError
+from ottla.broker.txn.hanging import HangingTransactions, OpenPartitionTransaction
+from ottla.broker.txn.hanging_watch import GRACE_S, HangingTransactionMonitor
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.producer_state import OpenTransaction
 from ottla.protocol.error_codes import ErrorCode
@@ -49,10 +49,12 @@ class Hanging(HangingTransactions):
     async def known(self, transactions: Any) -> Any:
         self.asked += len(transactions)
         if transactions and self.known_by is None:
-            raise Refused(ErrorCode.COORDINATOR_NOT_AVAILABLE, "one is loading")
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "one is loading")
         return [(self.known_by or {}).get(each.transaction.producer_id) for each in transactions]
 
-    async def end(self, hanging: Open, *, commits: bool, coordinator_epoch: int | None = None) -> None:
+    async def end(
+        self, hanging: OpenPartitionTransaction, *, commits: bool, coordinator_epoch: int | None = None
+    ) -> None:
         self.ended.append(commits)
         hanging.replica.log.open_transactions().clear()
 
@@ -63,7 +65,7 @@ class Watched:
         self.hanging = Hanging()
         clock = SimpleNamespace(monotonic=lambda: self.now_s)
         manager: Any = SimpleNamespace(led=[Partition(first_offset)], clock=clock)
-        self._watch = HangingWatch(manager, self.hanging, TIMEOUT_S)
+        self._watch = HangingTransactionMonitor(manager, self.hanging, TIMEOUT_S)
 
     async def look(self, at_s: float) -> tuple[int, int]:
         """Return how often the leader has asked, and how many transactions it has ended."""
@@ -103,7 +105,7 @@ async def test_without_the_answers_of_all_coordinators_the_leader_asks_again() -
     watched = Watched(first_offset=9)
     watched.hanging.known_by = None
     for _ in range(2):
-        with pytest.raises(Refused):
+        with pytest.raises(ApiError):
             await watched.look(at_s=0)
     assert not watched.hanging.ended
     watched.hanging.known_by = {}

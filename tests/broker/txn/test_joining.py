@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla.broker.replication.replica import Refused, Replica
+from ottla.broker.errors import ApiError
+from ottla.broker.replication.replica import Replica
 from ottla.broker.txn.joining import join_transaction
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, ProducerId
@@ -75,6 +76,6 @@ async def test_a_transaction_that_ends_meanwhile_needs_another_answer(replica: R
     ],
 )
 async def test_what_the_producer_hears(replica: Replica, answer: dict[str, object], error: ErrorCode) -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         await join(replica, Coordinator(**answer))
     assert refused.value.error is error

@@ -4,10 +4,15 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla.broker.control.transaction_messages import Answer, Ask, MarkersWritten, WriteMarkers
+from ottla.broker.control.transaction_messages import (
+    CoordinatorRequest,
+    CoordinatorResponse,
+    WriteMarkersRequest,
+    WriteMarkersResponse,
+)
 from ottla.broker.txn.marker_sender import MarkerSender
-from ottla.broker.txn.peers import TransactionPeers
-from ottla.broker.txn.records import State, Transaction
+from ottla.broker.txn.peers import CoordinatorClient
+from ottla.broker.txn.records import TransactionMetadata, TransactionState
 from ottla.log.model import ProducerId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import MetadataImage
@@ -15,17 +20,19 @@ from ottla.raft.metadata.image import MetadataImage
 from ..small_quorum import TOPIC, A, SmallQuorum
 
 PARTITION = TopicPartition("t", 0)
-DECIDED = Transaction(ProducerId(5), 1, 60_000, State.PREPARE_COMMIT, frozenset({PARTITION}), version=2)
+DECIDED = TransactionMetadata(
+    ProducerId(5), 1, 60_000, TransactionState.PREPARE_COMMIT, frozenset({PARTITION}), version=2
+)
 
 
 def sender(image: Callable[[], MetadataImage], count: Callable[[str], int | None]) -> tuple[MarkerSender, list[int]]:
     """A sender on the only broker, and the partitions that have got markers. ``count`` answers for the quorum."""
     written: list[int] = []
 
-    async def answer(question: Ask) -> Answer:
-        assert isinstance(question, WriteMarkers)
+    async def answer(question: CoordinatorRequest) -> CoordinatorResponse:
+        assert isinstance(question, WriteMarkersRequest)
         written.extend(marker.partition for marker in question.markers)
-        return MarkersWritten((ErrorCode.NONE,) * len(question.markers))
+        return WriteMarkersResponse((ErrorCode.NONE,) * len(question.markers))
 
     async def ask_quorum(topic: str) -> int | None:
         return count(topic)
@@ -33,7 +40,7 @@ def sender(image: Callable[[], MetadataImage], count: Callable[[str], int | None
     async def dial(broker: object) -> None:
         raise AssertionError(broker)
 
-    return MarkerSender(image, TransactionPeers(A, dial, answer), ask_quorum), written  # type: ignore[arg-type]
+    return MarkerSender(image, CoordinatorClient(A, dial, answer), ask_quorum), written  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("exists", [True, False])

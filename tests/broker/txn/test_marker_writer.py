@@ -9,7 +9,7 @@ from ottla.broker.txn.marker_writer import write_markers
 from ottla.log.batch.markers import Marker
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import FetchPartition, ReplicaFetchRequest
+from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum
 

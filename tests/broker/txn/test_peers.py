@@ -3,13 +3,18 @@
 import pytest
 
 from ottla.broker.control.controller_channel import LinkLost
-from ottla.broker.control.transaction_messages import Answer, Ask, FindTransactions, FoundTransactions
-from ottla.broker.txn.peers import TransactionPeers
+from ottla.broker.control.transaction_messages import (
+    CoordinatorRequest,
+    CoordinatorResponse,
+    FindTransactionsRequest,
+    FindTransactionsResponse,
+)
+from ottla.broker.txn.peers import CoordinatorClient
 from ottla.protocol.error_codes import ErrorCode
 
 from ..small_quorum import A, B
 
-QUESTION, ANSWER = FindTransactions((), ()), FoundTransactions(ErrorCode.NONE)
+QUESTION, ANSWER = FindTransactionsRequest((), ()), FindTransactionsResponse(ErrorCode.NONE)
 
 
 class Link:
@@ -19,7 +24,7 @@ class Link:
         self.closed = False
         self._carries = carries
 
-    async def ask(self, question: Ask) -> Answer:
+    async def ask(self, question: CoordinatorRequest) -> CoordinatorResponse:
         if not self._carries:
             raise LinkLost("no answer in time")
         return ANSWER
@@ -36,7 +41,7 @@ async def test_a_stream_without_answers_is_replaced() -> None:
         dialed.append(links[len(dialed)])
         return dialed[-1]
 
-    peers = TransactionPeers(A, dial, None)  # type: ignore[arg-type]
+    peers = CoordinatorClient(A, dial, None)  # type: ignore[arg-type]
     with pytest.raises(LinkLost):
         await peers.ask(B, QUESTION)
     assert [await peers.ask(B, QUESTION) for _ in range(2)] == [ANSWER] * 2
@@ -48,7 +53,7 @@ async def test_a_node_that_stops_opens_no_more_links() -> None:
     async def dial(broker: object) -> Link:
         raise AssertionError(broker)
 
-    peers = TransactionPeers(A, dial, None)  # type: ignore[arg-type]
+    peers = CoordinatorClient(A, dial, None)  # type: ignore[arg-type]
     await peers.close()
     with pytest.raises(LinkLost):
         await peers.ask(B, QUESTION)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.coordinator.outcome import Declined
-from ottla.broker.txn.records import State
+from ottla.broker.errors import ApiError
+from ottla.broker.txn.records import TransactionState
 from ottla.broker.txn.shard import TransactionLimits, TransactionShard
 from ottla.log.model import ProducerId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -73,7 +73,7 @@ def test_a_transaction_from_its_begin_to_its_end() -> None:
     assert driven.ask(EndTransactionRequest("tx", ProducerId(100), 0, commits=True)).error is ErrorCode.NONE
     [decided] = driven.shard.decided.values()
     assert (decided.state, decided.partitions) == (
-        State.PREPARE_COMMIT,
+        TransactionState.PREPARE_COMMIT,
         {TopicPartition("t", 0), TopicPartition("t", 1)},
     )
     driven.complete()
@@ -86,8 +86,8 @@ def test_the_next_producer_waits_for_the_abort_of_the_one_before() -> None:
     driven.ask(init())
     driven.ask(AddToTransactionRequest("tx", ProducerId(100), 0, (("t", 0),)))
     assert driven.ask(init()).error is ErrorCode.CONCURRENT_TRANSACTIONS
-    assert driven.shard.decided["tx"].state is State.PREPARE_ABORT
-    with pytest.raises(Declined, match="has not ended"):
+    assert driven.shard.decided["tx"].state is TransactionState.PREPARE_ABORT
+    with pytest.raises(ApiError, match="has not ended"):
         driven.ask(init())
     driven.complete()
     assert driven.ask(init()).producer_epoch == 2
@@ -113,10 +113,10 @@ def test_all_requests_that_wait_for_an_end_share_its_record() -> None:
     answers = driven.complete(add(1, 0), late, add(1, 1))
     assert [answer.error for answer in answers] == [ErrorCode.NONE, ErrorCode.PRODUCER_FENCED, ErrorCode.NONE]
     [(_, begun)] = driven.log[written:]
-    assert (begun.state, begun.epoch) == (State.ONGOING, 1)
+    assert (begun.state, begun.epoch) == (TransactionState.ONGOING, 1)
     assert begun.partitions == {TopicPartition("t", 0), TopicPartition("t", 1)}
     driven.pass_s(30)
-    assert driven.shard.decided["tx"].state is State.PREPARE_ABORT, "the new transaction has its own timeout"
+    assert driven.shard.decided["tx"].state is TransactionState.PREPARE_ABORT, "the new transaction has its own timeout"
 
 
 def test_a_takeover_that_waited_must_wait_for_the_next_end_too() -> None:
@@ -124,7 +124,7 @@ def test_a_takeover_that_waited_must_wait_for_the_next_end_too() -> None:
     assert len(driven.complete(add(1, 0), init(), add(1, 1))) == 1
     assert driven.shard.transactions["tx"].partitions == {TopicPartition("t", 0)}
     assert driven.ask(init()).error is ErrorCode.CONCURRENT_TRANSACTIONS
-    assert driven.shard.decided["tx"].state is State.PREPARE_ABORT
+    assert driven.shard.decided["tx"].state is TransactionState.PREPARE_ABORT
 
 
 def test_a_transaction_that_takes_too_long_is_aborted() -> None:
@@ -140,7 +140,7 @@ def test_a_transaction_that_takes_too_long_is_aborted() -> None:
     again.loaded(5.0, driven.now_ms)
     assert again.timers.next_s == 6.0, "the time counts from the start, also for the next coordinator"
     driven.pass_s(1)
-    assert driven.shard.decided["tx"].state is State.PREPARE_ABORT
+    assert driven.shard.decided["tx"].state is TransactionState.PREPARE_ABORT
 
 
 def test_an_ended_transaction_has_no_timeout() -> None:
@@ -149,7 +149,7 @@ def test_an_ended_transaction_has_no_timeout() -> None:
     driven.ask(AddToTransactionRequest("tx", ProducerId(100), 0, (("t", 0),)))
     driven.ask(EndTransactionRequest("tx", ProducerId(100), 0, commits=True))
     driven.pass_s(31)
-    assert driven.shard.decided["tx"].state is State.PREPARE_COMMIT
+    assert driven.shard.decided["tx"].state is TransactionState.PREPARE_COMMIT
 
 
 def test_an_id_is_forgotten_after_a_week_without_a_transaction() -> None:
@@ -163,6 +163,6 @@ def test_an_id_is_forgotten_after_a_week_without_a_transaction() -> None:
 
 @pytest.mark.parametrize("timeout_ms", [0, 900_001])
 def test_timeouts_have_limits(timeout_ms: int) -> None:
-    with pytest.raises(Declined, match="max") as declined:
+    with pytest.raises(ApiError, match="max") as declined:
         Driven().ask(init(timeout_ms))
     assert declined.value.error is ErrorCode.INVALID_TRANSACTION_TIMEOUT

@@ -4,39 +4,39 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla.broker.coordinator.outcome import Declined
+from ottla.broker.errors import ApiError
 from ottla.broker.txn import table
-from ottla.broker.txn.records import EPOCH_MAX, State, Transaction
-from ottla.broker.txn.table import Identity, Step
+from ottla.broker.txn.records import EPOCH_MAX, TransactionMetadata, TransactionState
+from ottla.broker.txn.table import ProducerIdentity, Transition
 from ottla.log.model import ProducerId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 
 P, N, OTHER = ProducerId(7), ProducerId(8), ProducerId(9)
 A, B = TopicPartition("t", 0), TopicPartition("t", 1)
 NOW = 5_000
-EMPTY, ONGOING, PREPARE_COMMIT, PREPARE_ABORT, COMMITTED, ABORTED = State
+EMPTY, ONGOING, PREPARE_COMMIT, PREPARE_ABORT, COMMITTED, ABORTED = TransactionState
 CT, PF, PM = ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_ID_MAPPING
 IT, TA = ErrorCode.INVALID_TXN_STATE, ErrorCode.TRANSACTION_ABORTABLE
 
 
-def at(state: State, epoch: int = 3, **fields: object) -> Transaction:
+def at(state: TransactionState, epoch: int = 3, **fields: object) -> TransactionMetadata:
     partitions = frozenset({A}) if state in (ONGOING, PREPARE_COMMIT, PREPARE_ABORT) else frozenset()
-    return Transaction(P, epoch, 60_000, state, partitions, 1_000, 900)._replace(**fields)
+    return TransactionMetadata(P, epoch, 60_000, state, partitions, 1_000, 900)._replace(**fields)
 
 
-def outcome(decide: Callable[[], Step]) -> object:
+def outcome(decide: Callable[[], Transition]) -> object:
     """Return the error, or the next state with its epoch and the identity in the answer."""
     try:
         step = decide()
-    except Declined as declined:
+    except ApiError as declined:
         return declined.error
     changed = None if step.transaction is None else (step.transaction.state, step.transaction.epoch)
     return changed, None if step.identity is None else tuple(step.identity)
 
 
-def init(state: State | None, epoch: int | None = None) -> object:
+def init(state: TransactionState | None, epoch: int | None = None) -> object:
     known = None if state is None else at(state)
-    return outcome(lambda: table.init(known, None if epoch is None else Identity(P, epoch), 60_000, N, NOW))
+    return outcome(lambda: table.init(known, None if epoch is None else ProducerIdentity(P, epoch), 60_000, N, NOW))
 
 
 @pytest.mark.parametrize(
@@ -51,19 +51,21 @@ def init(state: State | None, epoch: int | None = None) -> object:
         (ABORTED, ((EMPTY, 4), (P, 4)), ((EMPTY, 4), (P, 4)), PF),
     ],
 )
-def test_init(state: State | None, taken_over: object, by_the_present: object, by_one_before: object) -> None:
+def test_init(
+    state: TransactionState | None, taken_over: object, by_the_present: object, by_one_before: object
+) -> None:
     assert init(state) == taken_over
     assert init(state, 3) == by_the_present
     assert init(state, 2) == by_one_before
 
 
 def test_an_answer_that_was_lost_is_given_again() -> None:
-    raised = table.init(at(EMPTY), Identity(P, 3), 60_000, N, NOW).transaction
-    assert outcome(lambda: table.init(raised, Identity(P, 3), 60_000, N, NOW)) == (None, (P, 4))
-    aborting = table.init(at(ONGOING), Identity(P, 3), 60_000, N, NOW).transaction
+    raised = table.init(at(EMPTY), ProducerIdentity(P, 3), 60_000, N, NOW).transaction
+    assert outcome(lambda: table.init(raised, ProducerIdentity(P, 3), 60_000, N, NOW)) == (None, (P, 4))
+    aborting = table.init(at(ONGOING), ProducerIdentity(P, 3), 60_000, N, NOW).transaction
     assert aborting is not None
     done = table.completed(aborting, NOW)
-    assert outcome(lambda: table.init(done, Identity(P, 3), 60_000, N, NOW)) == (None, (P, 4))
+    assert outcome(lambda: table.init(done, ProducerIdentity(P, 3), 60_000, N, NOW)) == (None, (P, 4))
 
 
 @pytest.mark.parametrize(
@@ -79,23 +81,23 @@ def test_an_answer_that_was_lost_is_given_again() -> None:
     ],
 )
 @pytest.mark.parametrize("version", [0, 2])
-def test_add(state: State | None, wanted: object, version: int) -> None:
+def test_add(state: TransactionState | None, wanted: object, version: int) -> None:
     known = None if state is None else at(state)
-    assert outcome(lambda: table.add(known, Identity(P, 3), [B], version, NOW)) == wanted
+    assert outcome(lambda: table.add(known, ProducerIdentity(P, 3), [B], version, NOW)) == wanted
 
 
 def test_what_add_keeps() -> None:
-    begun = table.add(at(COMMITTED), Identity(P, 3), [B], 2, NOW).transaction
+    begun = table.add(at(COMMITTED), ProducerIdentity(P, 3), [B], 2, NOW).transaction
     assert begun is not None
     assert (begun.partitions, begun.started_ms, begun.version) == ({B}, NOW, 2)
-    more = table.add(begun, Identity(P, 3), [A], 2, NOW + 9).transaction
+    more = table.add(begun, ProducerIdentity(P, 3), [A], 2, NOW + 9).transaction
     assert more is not None
     assert (more.partitions, more.started_ms) == ({A, B}, NOW)
-    assert table.add(more, Identity(P, 3), [A, B], 2, NOW).transaction == more
+    assert table.add(more, ProducerIdentity(P, 3), [A, B], 2, NOW).transaction == more
 
 
 def test_identities_of_others() -> None:
-    for asker, error in ((Identity(P, 2), PF), (Identity(P, 4), PF), (Identity(OTHER, 3), PM)):
+    for asker, error in ((ProducerIdentity(P, 2), PF), (ProducerIdentity(P, 4), PF), (ProducerIdentity(OTHER, 3), PM)):
         assert outcome(lambda asker=asker: table.add(at(ONGOING), asker, [B], 0, NOW)) == error
         assert (
             outcome(lambda asker=asker: table.end(at(ONGOING), asker, commits=True, version=0, new_id=N, now_ms=NOW))
@@ -104,17 +106,17 @@ def test_identities_of_others() -> None:
 
 
 def test_missing() -> None:
-    assert table.missing(at(ONGOING), Identity(P, 3), [A, B]) == [B]
-    assert table.missing(at(EMPTY), Identity(P, 3), [A]) == [A]
+    assert table.missing_partitions(at(ONGOING), ProducerIdentity(P, 3), [A, B]) == [B]
+    assert table.missing_partitions(at(EMPTY), ProducerIdentity(P, 3), [A]) == [A]
     for state in (PREPARE_COMMIT, PREPARE_ABORT):
-        with pytest.raises(Declined, match="has not ended"):
-            table.missing(at(state), Identity(P, 3), [A])
+        with pytest.raises(ApiError, match="has not ended"):
+            table.missing_partitions(at(state), ProducerIdentity(P, 3), [A])
 
 
 OK = (None, (P, 3))
 
 
-def written_again(state: State) -> object:
+def written_again(state: TransactionState) -> object:
     """Return the answer that a coordinator gives only if it can still commit a record."""
     return ((state, 3), (P, 3))
 
@@ -139,51 +141,51 @@ ENDS = {
 
 
 @pytest.mark.parametrize("state", ENDS)
-def test_end(state: State | None) -> None:
+def test_end(state: TransactionState | None) -> None:
     known = None if state is None else at(state, version=2)
     asked = [(3, version, commits) for version in (0, 2) for commits in (True, False)] + [(2, 2, True), (2, 2, False)]
     for wanted, (epoch, version, commits) in zip(ENDS[state], asked, strict=True):
         found = outcome(
             lambda epoch=epoch, version=version, commits=commits: table.end(
-                known, Identity(P, epoch), commits=commits, version=version, new_id=N, now_ms=NOW
+                known, ProducerIdentity(P, epoch), commits=commits, version=version, new_id=N, now_ms=NOW
             )
         )
         assert found == wanted, (epoch, version, commits)
 
 
-@pytest.mark.parametrize("state", State)
+@pytest.mark.parametrize("state", TransactionState)
 @pytest.mark.parametrize("commits", [True, False])
-def test_a_producer_that_an_old_client_has_replaced_is_fenced(state: State, commits: bool) -> None:
+def test_a_producer_that_an_old_client_has_replaced_is_fenced(state: TransactionState, commits: bool) -> None:
     """The end of an old client's transaction does not raise the epoch.
 
     So the one before belongs to another producer.
     """
-    before = Identity(P, 2)
+    before = ProducerIdentity(P, 2)
     ended = outcome(lambda: table.end(at(state), before, commits=commits, version=2, new_id=N, now_ms=NOW))
     assert ended == PF
 
 
 @pytest.mark.parametrize("commits", [True, False])
 def test_a_producer_whose_epochs_are_used_up_goes_on_with_a_new_id(commits: bool) -> None:
-    last = Identity(P, EPOCH_MAX)
+    last = ProducerIdentity(P, EPOCH_MAX)
     step = table.end(at(ONGOING, EPOCH_MAX), last, commits=commits, version=2, new_id=N, now_ms=NOW)
     assert step.identity == (N, 0)
     assert step.transaction is not None
     assert (step.transaction.producer_id, step.transaction.epoch) == (P, EPOCH_MAX + 1)
-    assert outcome(lambda: table.add(step.transaction, Identity(N, 0), [A], 2, NOW)) == CT
+    assert outcome(lambda: table.add(step.transaction, ProducerIdentity(N, 0), [A], 2, NOW)) == CT
     done = table.completed(step.transaction, NOW)
     for known in (step.transaction, done):
         again = table.end(known, last, commits=commits, version=2, new_id=OTHER, now_ms=NOW)
-        assert again == Step(None, Identity(N, 0))
+        assert again == Transition(None, ProducerIdentity(N, 0))
     assert table.identity_of(done) == (N, 0)
     assert table.init(at(EMPTY, EPOCH_MAX), last, 60_000, N, NOW).identity == (N, 0)
-    with pytest.raises(Declined, match="no producer id"):
+    with pytest.raises(ApiError, match="no producer id"):
         table.end(at(ONGOING, EPOCH_MAX), last, commits=commits, version=2, new_id=None, now_ms=NOW)
 
 
 def test_who_timed_out_hears_of_it_and_goes_on() -> None:
     done = table.completed(table.aborted(at(ONGOING), N, NOW), NOW)
-    old = Identity(P, 3)
+    old = ProducerIdentity(P, 3)
     assert outcome(lambda: table.end(done, old, commits=True, version=2, new_id=N, now_ms=NOW)) == TA
     assert outcome(lambda: table.end(done, old, commits=False, version=2, new_id=N, now_ms=NOW)) == (None, (P, 4))
     assert outcome(lambda: table.end(done, old, commits=True, version=0, new_id=N, now_ms=NOW)) == PF

@@ -12,20 +12,20 @@ from typing import Any
 import msgspec
 
 import ottla.client as sdk
-from ottla.client.consume.unfinished_records import InHand
+from ottla.client.consume.unfinished_records import UnfinishedRecords
 from ottla.client.group.classic_membership import ClassicMembership
-from ottla.client.group.commits import Identity
+from ottla.client.group.commits import MemberIdentity
 from ottla.client.group_consumer import GroupConsumer
 from ottla.log.model import TopicPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.classic_groups import HeartbeatRequest
+from ottla.protocol.committed_offsets import (
     CommitPartition,
-    ConsumerGroupHeartbeatRequest,
-    HeartbeatRequest,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetFetchRequest,
 )
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
+from ottla.protocol.error_codes import ErrorCode
 
 from .copier import copy
 from .streamer import calculate
@@ -70,7 +70,7 @@ class _Member:
         self._order = order
         self._tell = tell
         self._dice = Random(f"member {order.seed}")
-        self._past: list[Identity] = []
+        self._past: list[MemberIdentity] = []
         self._proven = -1  # the newest epoch in which something was acknowledged to this process
         self._consumer: GroupConsumer[bytes, bytes] | None = None
         self._stopping = asyncio.Event()
@@ -180,7 +180,7 @@ class _Member:
 
     # --- its identity and its requests -------------------------------------------------------------------------------
 
-    def _identity(self) -> Identity:
+    def _identity(self) -> MemberIdentity:
         assert self._consumer is not None
         who = self._consumer._membership.identity()
         if not self._past or self._past[-1] != who:
@@ -212,7 +212,7 @@ class _Member:
             value = {"p": record.partition, "o": record.offset, "v": int(record.value), **self._who()}
             self._note(HANDLER, "invoke", "handle", value)
 
-        class Heard(InHand):
+        class Heard(UnfinishedRecords):
             """Reports every record that the handler gets when it is set, without a call."""
 
             def __setattr__(self, name: str, value: Any) -> None:

@@ -6,7 +6,7 @@ import operator
 
 import ottla.client as sdk
 from ottla.streams import App, tumbling
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 
 from .told import Order
 
@@ -42,5 +42,5 @@ async def calculate(order: Order, stopping: asyncio.Event) -> None:
 async def _work_again_and_again(order: Order) -> None:
     while True:
         with contextlib.suppress(sdk.OttlaError):
-            await Worker(calculator(), ",".join(order.servers), None, identity=order.transactional_id).run()
+            await ApplicationWorker(calculator(), ",".join(order.servers), None, identity=order.transactional_id).run()
         await asyncio.sleep(AGAIN_S)

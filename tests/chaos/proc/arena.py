@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from ottla.protocol.records import MetadataResponse, PartitionMetadata
+from ottla.protocol.metadata import MetadataResponse, PartitionMetadata
 
 from ..arena import Pair, Place
 from ..coordinated import coordinated

@@ -8,8 +8,8 @@ import aiohttp
 
 from ottla.client.cluster.connection import Connection
 from ottla.client.errors import OttlaError
-from ottla.log.environment.chance import SystemChance
-from ottla.protocol.records import MetadataRequest, MetadataResponse
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse
 
 ANSWER_S_MAX = 1.0
 
@@ -66,7 +66,7 @@ class View:
             assert self._session is not None
             host, _, port = address.rpartition(":")
             connection = self._connections[address] = await Connection.open(
-                self._session, host, int(port), SystemChance()
+                self._session, host, int(port), SystemRandomSource()
             )
         return connection
 

@@ -6,9 +6,9 @@ import itertools
 
 import ottla.client as sdk
 from ottla.client.client import Client, connect
-from ottla.client.cluster.coordinator import GroupCoordinator
+from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.errors import OttlaError, TopicExists
-from ottla.protocol.groups import OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
+from ottla.protocol.committed_offsets import OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 
 from ..group.told import GROUP
 from ..stage import Stage, chance
@@ -93,7 +93,7 @@ class GroupLoad:
         dice = chance(self.stage, f"group watcher {number}")
         client = await self._connected(number)
         async with client:
-            coordinator = GroupCoordinator(client.cluster, GROUP)
+            coordinator = GroupCoordinatorClient(client.cluster, GROUP)
             while not self.done:
                 await self._fetch(coordinator, OUTSIDE + 10 + number)
                 next_s = self.stage.now_s() + dice.uniform(*WATCH_EVERY_S[number])
@@ -104,13 +104,13 @@ class GroupLoad:
         """Read the final commits."""
         client = await self._connected(0)
         async with client:
-            coordinator = GroupCoordinator(client.cluster, GROUP)
+            coordinator = GroupCoordinatorClient(client.cluster, GROUP)
             for _ in range(20):
                 if await self._fetch(coordinator, process, final=True):
                     return
                 await asyncio.sleep(0.5)
 
-    async def _fetch(self, coordinator: GroupCoordinator, process: int, *, final: bool = False) -> bool:
+    async def _fetch(self, coordinator: GroupCoordinatorClient, process: int, *, final: bool = False) -> bool:
         wanted = tuple(OffsetPartition(TOPIC, number) for number in range(PARTITIONS))
         op = self.stage.history.invoke(process, "fetch", {"final": final})
         try:

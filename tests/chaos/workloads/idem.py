@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from typing import Any
 from unittest import mock
 
-from ottla.client.cluster.connection import Answer, Connection, ConnectionLost
-from ottla.protocol.records import ProduceRequest
+from ottla.client.cluster.connection import Connection, ConnectionLost, ReceivedResponse
+from ottla.protocol.produce import ProduceRequest
 
 from ..stage import Stage, chance
 from .queue import QueueWorkload
@@ -29,7 +29,9 @@ class IdemWorkload(QueueWorkload):
     async def start(self) -> None:
         send, workload = Connection.send, self
 
-        async def losing(connection: Connection, message: Any, batches: Sequence[Any] = ()) -> "asyncio.Future[Answer]":
+        async def losing(
+            connection: Connection, message: Any, batches: Sequence[Any] = ()
+        ) -> "asyncio.Future[ReceivedResponse]":
             answer = await send(connection, message, batches)
             if not isinstance(message, ProduceRequest) or workload._dice.random() >= LOST_SHARE:
                 return answer
@@ -47,11 +49,11 @@ class IdemWorkload(QueueWorkload):
             self._patch.stop()
 
 
-def _lose(answer: "asyncio.Future[Answer]") -> "asyncio.Future[Answer]":
+def _lose(answer: "asyncio.Future[ReceivedResponse]") -> "asyncio.Future[ReceivedResponse]":
     """Return a future that reports a lost stream when the answer comes."""
-    instead: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+    instead: asyncio.Future[ReceivedResponse] = asyncio.get_running_loop().create_future()
 
-    def came(future: "asyncio.Future[Answer]") -> None:
+    def came(future: "asyncio.Future[ReceivedResponse]") -> None:
         if not future.cancelled():
             future.exception()
         if not instead.done():

@@ -4,22 +4,23 @@ import asyncio
 from pathlib import Path
 
 from ottla.broker.group.hosted import decode_batches
-from ottla.broker.group.offsets import Offsets
+from ottla.broker.group.offsets import OffsetMetadataManager
 from ottla.broker.group.records import OffsetCommitKey
-from ottla.cli.backup.contents import Backup, LogCopy, TopicCopy
-from ottla.cli.backup.places import Directory
+from ottla.cli.backup.contents import Backup, LogManifest, TopicCopy
+from ottla.cli.backup.places import DirectoryLocation
 from ottla.cli.backup.stored import read_backup, read_stored
+from ottla.log.batch.batch_format import Record
 from ottla.log.batch.markers import Marker
-from ottla.log.batch.records import Record, batches_in
+from ottla.log.batch.records import batches_in
 
 
 def newest(directory: Path) -> Backup:
-    return asyncio.run(read_backup(Directory(directory)))[1]
+    return asyncio.run(read_backup(DirectoryLocation(directory)))[1]
 
 
-def bytes_of(directory: Path, log: LogCopy) -> bytes:
+def bytes_of(directory: Path, log: LogManifest) -> bytes:
     async def read() -> bytes:
-        return b"".join([await read_stored(Directory(directory), part) for part in log.parts])
+        return b"".join([await read_stored(DirectoryLocation(directory), part) for part in log.parts])
 
     return asyncio.run(read())
 
@@ -28,7 +29,7 @@ def topic_of(backup: Backup, name: str) -> TopicCopy:
     return next(topic for topic in backup.topics if topic.name == name)
 
 
-def committed(directory: Path, log: LogCopy) -> list[Record]:
+def committed(directory: Path, log: LogManifest) -> list[Record]:
     """Return all records of a log, except those of transactions that were not committed."""
     found = []
     for batch in batches_in(bytes_of(directory, log)):
@@ -43,7 +44,7 @@ def committed(directory: Path, log: LogCopy) -> list[Record]:
 
 def committed_offsets(directory: Path, backup: Backup) -> dict[tuple[str, str, int], int]:
     """Return the committed offsets by group, topic and partition."""
-    offsets = Offsets()
+    offsets = OffsetMetadataManager()
     for log in topic_of(backup, "__consumer_offsets").logs:
         for record, _ in decode_batches(bytes_of(directory, log))[0]:
             if isinstance(record, Marker):

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 import ottla.client as ottla
 from ottla.cli.backup import moment
-from ottla.cli.backup.create import Wanted, make_backup
+from ottla.cli.backup.create import BackupSelection, make_backup
 from ottla.cli.backup.nodes import Nodes
-from ottla.cli.backup.places import Directory
+from ottla.cli.backup.places import DirectoryLocation
 from ottla.cli.backup.restored_groups import read_progress
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicIdPartition
@@ -61,7 +61,7 @@ async def test_no_group_has_read_more_than_the_backup_has(
             return found
 
         monkeypatch.setattr(Nodes, "describe_logs", describe_and_read)
-        _, made, _ = await make_backup(client, Directory(tmp_path), Wanted())
+        _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     offsets = await asyncio.to_thread(committed_offsets, tmp_path, made)
     (log,) = topic_of(made, "orders").logs
     assert offsets == {("billing", "orders", 0): 1}
@@ -105,7 +105,7 @@ async def test_a_transaction_is_in_all_its_partitions_or_in_none(
             so_far = count
             while count < so_far + 10:
                 await asyncio.sleep(0.01)
-            _, made, _ = await make_backup(client, Directory(tmp_path), Wanted())
+            _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
             found = [
                 {record.value for record in await asyncio.to_thread(committed, tmp_path, log)}
                 for name in ("left", "right")
@@ -127,15 +127,15 @@ async def test_a_topic_may_be_deleted_meanwhile(
     async with client.producer() as producer:
         await producer.send("orders", b"tea")
         await producer.send("bills", b"tea")
-    choose = moment.Keeping.choose
+    choose = moment.RetentionHold.choose
 
-    async def choose_and_delete(*arguments: Any) -> moment.Moment:
+    async def choose_and_delete(*arguments: Any) -> moment.ConsistentCut:
         found = await choose(*arguments)
         await client.admin.delete_topic("orders")
         return found
 
-    monkeypatch.setattr(moment.Keeping, "choose", choose_and_delete)
-    _, made, _ = await make_backup(client, Directory(tmp_path), Wanted())
+    monkeypatch.setattr(moment.RetentionHold, "choose", choose_and_delete)
+    _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     assert [topic.name for topic in made.topics if not topic.name.startswith("__")] == ["bills"]
     assert "orders was deleted meanwhile" in capsys.readouterr().err
 
@@ -152,7 +152,7 @@ async def test_a_commit_that_cannot_end_is_in_the_backup(tmp_path: Path) -> None
                     await tx.send("lonely", b"tea", partition=number)
                 await tx.send("orders", b"tea")
                 await asyncio.to_thread(running.kill, 2)
-            _, made, _ = await make_backup(client, Directory(tmp_path), Wanted("orders"))
+            _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection("orders"))
     (log,) = topic_of(made, "orders").logs
     assert made.ending
     assert [record.value for record in await asyncio.to_thread(committed, tmp_path, log)] == [b"tea"]
@@ -172,17 +172,17 @@ async def test_a_partition_may_move_meanwhile(
 
     (old,) = await place()
     new = old % 3 + 1
-    choose = moment.Keeping.choose
+    choose = moment.RetentionHold.choose
 
-    async def choose_and_move(*arguments: Any) -> moment.Moment:
+    async def choose_and_move(*arguments: Any) -> moment.ConsistentCut:
         found = await choose(*arguments)
         await client.admin.move_partitions({("orders", 0): [new]})
         while await place() != (new,):
             await asyncio.sleep(0.05)
         return found
 
-    monkeypatch.setattr(moment.Keeping, "choose", choose_and_move)
-    _, made, _ = await make_backup(client, Directory(tmp_path), Wanted())
+    monkeypatch.setattr(moment.RetentionHold, "choose", choose_and_move)
+    _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     (log,) = topic_of(made, "orders").logs
     assert [record.value for record in await asyncio.to_thread(committed, tmp_path, log)] == [b"tea"]
 
@@ -193,8 +193,8 @@ async def test_offsets_of_a_commit_that_cannot_end_count(client: ottla.Client, t
     async with client.transaction("t") as tx:
         await tx.send("orders", b"tea")
         await tx.commit_offsets({("orders", 0): 1}, "shipping")
-        _, made, _ = await make_backup(client, Directory(tmp_path), Wanted())
+        _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     ((producer, _, _),) = topic_of(made, "orders").logs[0].uncommitted
-    assert not (await read_progress(Directory(tmp_path), made)).offsets["shipping"]
-    offsets = (await read_progress(Directory(tmp_path), replace(made, ending=(producer,)))).offsets
+    assert not (await read_progress(DirectoryLocation(tmp_path), made)).offsets["shipping"]
+    offsets = (await read_progress(DirectoryLocation(tmp_path), replace(made, ending=(producer,)))).offsets
     assert offsets["shipping"]["orders", 0].offset == 1

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
-from ottla.cli.backup.create import Wanted, make_backup
+from ottla.cli.backup.create import BackupSelection, make_backup
 from ottla.cli.backup.metadata import image_in
-from ottla.cli.backup.places import Directory
+from ottla.cli.backup.places import DirectoryLocation
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 from tests.client.time_limit import limited
@@ -41,18 +41,18 @@ def files(directory: Path) -> set[str]:
 @limited
 async def test_the_next_backup_has_only_new_files(client: ottla.Client, tmp_path: Path) -> None:
     await client.admin.create_topic("orders", partitions=2, config={"retention.ms": 7})
-    place = Directory(tmp_path)
+    place = DirectoryLocation(tmp_path)
     async with client.producer() as producer:
         for number in range(2):
             await producer.send("orders", b"%d" % number, partition=number)
-        await make_backup(client, place, Wanted())
+        await make_backup(client, place, BackupSelection())
         before = files(tmp_path)
         await producer.send("orders", b"2", partition=1)
-    name, made, _ = await make_backup(client, place, Wanted())
+    name, made, _ = await make_backup(client, place, BackupSelection())
     logs = topic_of(made, "orders").logs
     new = files(tmp_path) - before
     assert new == {f"backups/{name}.json", *(part.name for part in logs[1].parts)}, "the metadata is as it was"
-    assert (await make_backup(client, place, Wanted()))[2] == 0
+    assert (await make_backup(client, place, BackupSelection()))[2] == 0
     values = [[record.value for record in await asyncio.to_thread(committed, tmp_path, log)] for log in logs]
     assert values == [[b"0"], [b"1", b"2"]]
     assert {stat.S_IMODE(path.stat().st_mode) for path in tmp_path.rglob("*")} == {0o600, 0o700}
@@ -64,9 +64,9 @@ async def test_the_next_backup_has_only_new_files(client: ottla.Client, tmp_path
 async def test_only_some_topics_or_only_metadata(client: ottla.Client, tmp_path: Path) -> None:
     for name in ("orders", "orders.old", "bills"):
         await client.admin.create_topic(name)
-    _, some, _ = await make_backup(client, Directory(tmp_path), Wanted("orders.*"))
+    _, some, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection("orders.*"))
     assert {"orders", "orders.old"} == {topic.name for topic in some.topics if not topic.name.startswith("__")}
-    _, nothing, _ = await make_backup(client, Directory(tmp_path), Wanted(has_records=False))
+    _, nothing, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection(has_records=False))
     assert (nothing.topics, nothing.has_records) == ((), False)
 
 

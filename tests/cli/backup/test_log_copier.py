@@ -7,15 +7,16 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.backup.log_copier import LogCopier, Pace, TopicGone
-from ottla.cli.backup.places import Directory
+from ottla.cli.backup.log_copier import LogCopier, ReadThrottle, TopicGone
+from ottla.cli.backup.places import DirectoryLocation
 from ottla.cli.progress import Bar
 from ottla.client.errors import RequestFailed
-from ottla.log.batch.records import BatchBuilder, stamp
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.records import stamp
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.backup.requests import DescribedLog, LogRead, ReadLogRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import PartitionMetadata
+from ottla.protocol.metadata import PartitionMetadata
 from tests.log.builders import HandClock
 
 END = 6
@@ -76,7 +77,7 @@ class World:
 
 def copier(world: Any, directory: Path) -> LogCopier:
     clock = HandClock()
-    return LogCopier(world, Directory(directory), {}, clock, Pace(clock, None), Bar())
+    return LogCopier(world, DirectoryLocation(directory), {}, clock, ReadThrottle(clock, None), Bar())
 
 
 LOG = DescribedLog("id", 0, 0, end=END)
@@ -139,7 +140,7 @@ async def test_a_limit_spreads_the_reads(monkeypatch: pytest.MonkeyPatch) -> Non
         waits.append(seconds)
 
     monkeypatch.setattr("ottla.cli.backup.log_copier.asyncio.sleep", sleep)
-    pace = Pace(clock, 1000)
+    pace = ReadThrottle(clock, 1000)
     for size in (500, 1000):
         await pace.read(size)
     assert waits == [0.5, 1.5], "nobody has waited in between, so that the second read is later by both"

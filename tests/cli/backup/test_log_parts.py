@@ -5,9 +5,10 @@ from dataclasses import dataclass
 import pytest
 
 from ottla.cli.backup import log_parts
-from ottla.cli.backup.contents import LogCopy, LogPart
-from ottla.cli.backup.log_parts import Cutter, parts_to_keep
-from ottla.log.batch.records import BatchBuilder, RecordBatch, stamp
+from ottla.cli.backup.contents import LogManifest, LogPart
+from ottla.cli.backup.log_parts import LogSplitter, parts_to_keep
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.records import RecordBatch, stamp
 from ottla.protocol.backup.requests import DescribedLog
 
 
@@ -20,7 +21,7 @@ def batch(offset: int, epoch: int = 0, size: int = 100) -> RecordBatch:
 
 
 def cut(start: int, *arrivals: list[RecordBatch]) -> list[tuple[LogPart, bytes]]:
-    cutter = Cutter(start)
+    cutter = LogSplitter(start)
     found = [part for arrival in arrivals for part in cutter.add(arrival)]
     return [(part, b"".join(content)) for part, content in [*found, *cutter.rest()]]
 
@@ -88,7 +89,7 @@ WHOLE = [part(0, 20), part(20, 40), part(40, 60)]
     ],
 )
 def test_only_new_and_changed_parts_are_copied(case: Case) -> None:
-    before = LogCopy(0, 0, case.parts[-1].end, case.had_gaps, (), tuple(case.parts))
+    before = LogManifest(0, 0, case.parts[-1].end, case.had_gaps, (), tuple(case.parts))
     now = DescribedLog("id", 0, 0, "", case.start, case.end, case.end, 0, case.epochs, (), case.has_gaps)
     sizes = {each.name: each.size for number, each in enumerate(case.parts) if number != case.lost}
     kept = parts_to_keep(before, now, sizes)
@@ -103,7 +104,7 @@ def test_a_log_that_grows_has_few_parts() -> None:
     copied = 0
     for end in range(10, 10_010, 10):
         now = DescribedLog("id", 0, 0, "", 0, end, end, 0, ((0, 0),), (), False)
-        before = LogCopy(0, 0, end - 10, False, (), tuple(parts)) if parts else None
+        before = LogManifest(0, 0, end - 10, False, (), tuple(parts)) if parts else None
         parts = parts_to_keep(before, now, {each.name: each.size for each in parts})
         begin = parts[-1].end if parts else 0
         parts.append(part(begin, end, size=end - begin))

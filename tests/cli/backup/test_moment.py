@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from typing import Any
 
-from ottla.cli.backup.moment import Keeping, Moment
+from ottla.cli.backup.moment import ConsistentCut, RetentionHold
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.backup.requests import DescribedLog, HeldForBackup
 from ottla.protocol.error_codes import ErrorCode
@@ -30,9 +30,9 @@ class Answers:
         return {place: DescribedLog(*place, ErrorCode.NONE, end=Offset(9), uncommitted=uncommitted) for place in places}
 
 
-async def choose(*ending: tuple[ProducerId, ...]) -> Moment:
+async def choose(*ending: tuple[ProducerId, ...]) -> ConsistentCut:
     nodes: Any = Answers(*ending)
-    return await Keeping(nodes).choose([], [PLACE])
+    return await RetentionHold(nodes).choose([], [PLACE])
 
 
 async def test_a_committed_transaction_counts_where_its_marker_is_missing() -> None:

@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from ottla.cli.backup.object_store import PART_BYTES, Access, open_store
+from ottla.cli.backup.object_store import PART_BYTES, StoreAccess, open_store
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
@@ -180,7 +180,7 @@ def test_keys_come_from_a_file(content: str, tmp_path: Path, monkeypatch: pytest
     made: list[dict[str, Any]] = []
     monkeypatch.setattr("ottla.connect.connectors.objects.store.from_url", lambda url, **given: made.append(given))
     (tmp_path / "keys").write_text(content)
-    open_store("s3://backups/a", Access("http://127.0.0.1:1", "here", tmp_path / "keys"))
+    open_store("s3://backups/a", StoreAccess("http://127.0.0.1:1", "here", tmp_path / "keys"))
     (given,) = made
     assert (given["access_key_id"], given["secret_access_key"], given["region"]) == ("a", "b=", "here")
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.backup.contents import BackupDamaged
-from ottla.cli.backup.places import Directory
+from ottla.cli.backup.places import DirectoryLocation
 from ottla.client.errors import OttlaError
 
 
 async def test_equal_files_may_be_written_at_the_same_time(tmp_path: Path) -> None:
-    place = Directory(tmp_path / "new")
+    place = DirectoryLocation(tmp_path / "new")
     await asyncio.gather(*(place.write("data/a", [b"x" * 1_000_000, b"y"]) for _ in range(20)))
     await place.settle()
     assert await place.sizes("data/") == {"data/a": 1_000_001}
@@ -24,7 +24,7 @@ async def test_equal_files_may_be_written_at_the_same_time(tmp_path: Path) -> No
 async def test_what_is_no_ordinary_file_is_not_read(tmp_path: Path) -> None:
     import os
 
-    place = Directory(tmp_path)
+    place = DirectoryLocation(tmp_path)
     (tmp_path / "data").mkdir()
     os.mkfifo(tmp_path / "data" / "pipe")
     (tmp_path / "data" / "link").symlink_to("/dev/zero")
@@ -39,12 +39,12 @@ async def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     place = tmp_path / "file" / "backups"
     with pytest.raises(OttlaError, match=f"the directory {place} cannot be made: Not a directory"):
-        await Directory(place).write("data/a", [b""])
+        await DirectoryLocation(place).write("data/a", [b""])
 
 
 async def test_a_place_that_cannot_be_written_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    place = Directory(tmp_path / "file")
+    place = DirectoryLocation(tmp_path / "file")
     for call in (place.write("data/a", [b""]), place.sizes("data/"), place.remove("data/a")):
         with pytest.raises(OttlaError, match="Not a directory"):
             await call

@@ -8,19 +8,14 @@ import pytest
 
 from ottla.cli.cluster import doctor
 from ottla.cli.cluster.certificate_findings import certificate_problems
-from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, Finding, _overdue, examine
+from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, _overdue, examine
 from ottla.cli.cluster.kafka_probe import probe_kafka
 from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import (
-    BrokerEndpoint,
-    DescribeNodeResponse,
-    PartitionMetadata,
-    TlsDescription,
-    TopicMetadata,
-)
+from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
+from ottla.protocol.nodes import DescribeNodeResponse, TlsDescription
 from ottla.protocol.transactions import ListedTransaction
 
 VOTERS = ((1, "a", 1), (2, "b", 1), (3, "c", 1))
@@ -50,7 +45,7 @@ def topic(
     return TopicMetadata(ErrorCode.NONE, "t", "tid", partitions, named)  # type: ignore[arg-type]
 
 
-def said(found: list[Finding], severity: str) -> str:
+def said(found: list[DoctorFinding], severity: str) -> str:
     return " ".join(finding.what for finding in found if finding.severity == severity)
 
 

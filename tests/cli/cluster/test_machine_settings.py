@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.config import Settings, load_settings
+from ottla.broker.config import load_settings
+from ottla.broker.settings import Settings
 from ottla.cli.cluster.machine_settings import all_settings, check_left_behind, settings_of
 from ottla.client.errors import ConfigError, OttlaError
 

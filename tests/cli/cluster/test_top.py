@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from ottla.cli.cluster.top_figures import GroupFigures, Look, NodeFigures, TopicFigures, compare, read_figures
+from ottla.cli.cluster.top_figures import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, read_figures
 from ottla.cli.cluster.top_view import paint
 from ottla.cli.main import run
 from ottla.cli.problems import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE
@@ -34,7 +34,7 @@ process_cpu_seconds_total nonsense
 """
 
 
-def look(at_s: float, *, ends: int | None, lag: int | None, figures: NodeFigures) -> Look:
+def look(at_s: float, *, ends: int | None, lag: int | None, figures: NodeCounters) -> TopSample:
     node = dict.fromkeys(("address", "state", "quorum", "leads", "holds", "log_bytes", "problem"))
     status = {
         "cluster_id": "c",
@@ -46,20 +46,20 @@ def look(at_s: float, *, ends: int | None, lag: int | None, figures: NodeFigures
         "leaderless": 0,
         "nodes": [{"node": 1, **node}],
     }
-    topics = {"quiet": TopicFigures(1, 5), "busy": TopicFigures(2, ends)}
-    return Look(at_s, status, {1: figures}, topics, {"g": GroupFigures("Stable", 1, lag)})
+    topics = {"quiet": TopicCounters(1, 5), "busy": TopicCounters(2, ends)}
+    return TopSample(at_s, status, {1: figures}, topics, {"g": GroupCounters("Stable", 1, lag)})
 
 
-BEFORE = look(10.0, ends=100, lag=7, figures=NodeFigures(1.0, 1e6, 100.0, 0.0, 0.0, 5.0))
+BEFORE = look(10.0, ends=100, lag=7, figures=NodeCounters(1.0, 1e6, 100.0, 0.0, 0.0, 5.0))
 
 
 def test_a_page_of_metrics_is_read() -> None:
-    assert read_figures(PAGE) == NodeFigures(1.5, 6e7, 1000.0, 20.0, 30.0, 7.0)
-    assert read_figures("<html>no metrics") == NodeFigures()
+    assert read_figures(PAGE) == NodeCounters(1.5, 6e7, 1000.0, 20.0, 30.0, 7.0)
+    assert read_figures("<html>no metrics") == NodeCounters()
 
 
 def test_rates_are_what_happened_between_two_looks() -> None:
-    now = look(12.0, ends=300, lag=1, figures=NodeFigures(1.5, 2e6, 300.0, 50.0, 0.0, 9.0))
+    now = look(12.0, ends=300, lag=1, figures=NodeCounters(1.5, 2e6, 300.0, 50.0, 0.0, 9.0))
     document = compare(BEFORE, now)
     (node,) = document["nodes"]
     assert (node["cpu_percent"], node["memory_bytes"], node["in_bytes_per_s"]) == (25.0, 2_000_000, 100.0)
@@ -75,7 +75,7 @@ def test_what_is_not_known_is_absent_and_a_restart_is_no_negative_rate() -> None
     first = compare(None, BEFORE)
     assert first["records_per_s"] is None
     assert first["nodes"][0]["in_bytes_per_s"] is None
-    again = compare(BEFORE, look(11.0, ends=None, lag=None, figures=NodeFigures(bytes_in=1.0)))
+    again = compare(BEFORE, look(11.0, ends=None, lag=None, figures=NodeCounters(bytes_in=1.0)))
     assert again["nodes"][0]["in_bytes_per_s"] == 0.0
     assert again["nodes"][0]["cpu_percent"] is None
     assert {row["topic"]: row["records_per_s"] for row in again["topics"]} == {"busy": None, "quiet": 0.0}
@@ -84,7 +84,7 @@ def test_what_is_not_known_is_absent_and_a_restart_is_no_negative_rate() -> None
 def test_a_screen_holds_what_fits() -> None:
     from rich.console import Console
 
-    many = BEFORE._replace(topics={f"t{number:03}": TopicFigures(1, 1) for number in range(100)})
+    many = BEFORE._replace(topics={f"t{number:03}": TopicCounters(1, 1) for number in range(100)})
     console = Console(width=120, height=20, markup=False)
     with console.capture() as capture:
         console.print(paint(compare(None, many), 20, 200))

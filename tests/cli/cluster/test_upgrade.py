@@ -14,7 +14,9 @@ from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster, cluster as running_cluster
-from ottla.protocol.records import BrokerEndpoint, ConfigEntry, DescribeNodeResponse
+from ottla.protocol.admin import ConfigEntry
+from ottla.protocol.metadata import BrokerEndpoint
+from ottla.protocol.nodes import DescribeNodeResponse
 
 from ...first_level import founding_at_the_first_level
 

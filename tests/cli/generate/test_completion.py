@@ -16,7 +16,7 @@ import pytest
 import typer
 
 from ottla.cli.app import make_app
-from ottla.cli.generate.grammar import Command, read_command
+from ottla.cli.generate.grammar import CliCommand, read_command
 
 PATIENCE_S = 120.0
 START = {
@@ -125,7 +125,7 @@ def offered(directory: Path, questions: list[tuple[str, ...]]) -> list[list[str]
 
 
 def test_every_command_has_its_commands_and_options(tmp_path: Path) -> None:
-    commands: list[Command] = list(ROOT.walk())
+    commands: list[CliCommand] = list(ROOT.walk())
     expected = [[name for option in command.options for name in option.names] for command in commands]
     assert offered(tmp_path, [("ottla", *command.path, "-") for command in commands]) == expected
     groups = [command for command in commands if command.commands]

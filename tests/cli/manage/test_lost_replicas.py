@@ -11,7 +11,7 @@ from ottla.cli.main import run
 from ottla.cli.manage import nodes
 from ottla.cli.sdk import run_async
 from ottla.client.administration.reassignment import Changed
-from ottla.protocol.records import TopicMetadata
+from ottla.protocol.metadata import TopicMetadata
 
 from ..cluster.test_doctor import at_level_2, node, topic
 

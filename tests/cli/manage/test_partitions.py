@@ -11,7 +11,7 @@ from ottla.cli.problems import EXIT_FAILED, EXIT_USAGE, UsageProblem
 from ottla.client.administration.reassignment import Changed
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import BrokerEndpoint, PartitionMetadata, TopicMetadata
+from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
 
 from ...nobody import NOBODY
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.cli.main import run
-from ottla.cli.manage.quorum_recovery import advice, best_of, newest_generation, rows_of
+from ottla.cli.manage.quorum_recovery import advice, best_of, newest_generation, survivor_rows
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.raft.peers.generation import Generation
@@ -43,7 +43,7 @@ def test_nodes_of_an_older_quorum_are_shown_and_not_chosen() -> None:
     recovered = replace(node(2), generation=Generation(1, "aa"))
     found: dict[str, Any] = {A: node(1), B: recovered, "other-name:1": recovered, C: "no answer"}
     assert list(newest_generation(found).values()) == [recovered]
-    assert [(row["node"], row["problem"]) for row in rows_of(found)] == [
+    assert [(row["node"], row["problem"]) for row in survivor_rows(found)] == [
         (1, None),
         (2, None),
         (2, None),

@@ -5,8 +5,8 @@ import os
 import pytest
 
 from ottla.cli.records.input_records import JsonReader
-from ottla.cli.records.produce import Input, ProduceOptions, Sending
-from ottla.cli.records.record_text import BadRecord
+from ottla.cli.records.produce import InputSender, ProduceInput, ProduceOptions
+from ottla.cli.records.record_text import BadInputRecord
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicNotFound
 from tests.client.fake_broker import FakeCluster
@@ -18,7 +18,7 @@ OPTIONS = ProduceOptions("t", None, (), None, "all", "none", True)
     ("refused", "error", "said", "stored"),
     [
         (b'{"value": "x", "partition": 9}', TopicNotFound, "line 2: t has partitions 0 to 0, not 9.", [b"kept"]),
-        (b"[1]", BadRecord, "line 2: ", []),  # found before anything is sent
+        (b"[1]", BadInputRecord, "line 2: ", []),  # found before anything is sent
     ],
 )
 async def test_a_refused_line_is_named_and_only_what_is_stored_counts(
@@ -32,9 +32,9 @@ async def test_a_refused_line_is_named_and_only_what_is_stored_counts(
         async with FakeCluster() as cluster, connect(cluster.servers) as client:
             cluster.create("t")
             async with client.producer() as producer:
-                sending = Sending(producer, OPTIONS, (), client.cluster.clock)
+                sending = InputSender(producer, OPTIONS, (), client.cluster.clock)
                 with pytest.raises(error) as caught:
-                    await sending.send_all([Input(reading, JsonReader)])
+                    await sending.send_all([ProduceInput(reading, JsonReader)])
             assert str(caught.value).startswith(said)
             assert (sending.stored, sending.stored_bytes) == (len(stored), len(first) * len(stored))
             assert [record.value for record in cluster.topics["t"].partitions[0].records()] == stored

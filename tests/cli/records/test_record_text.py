@@ -7,7 +7,7 @@ from ottla.cli.problems import UsageProblem
 from ottla.cli.records.input_records import LineSplitter
 from ottla.cli.records.json_records import parse_json_record
 from ottla.cli.records.record_text import (
-    BadRecord,
+    BadInputRecord,
     TextRecord,
     line_parser,
     merge_headers,
@@ -111,7 +111,7 @@ def test_headers_may_repeat() -> None:
     [b"{", b"[]", b'{"valu": 1}', b'{"partition": -1}', b'{"partition": true}', b'{"headers": [["a"]]}', b"\xff"],
 )
 def test_lines_that_are_no_records_are_refused(line: bytes) -> None:
-    with pytest.raises(BadRecord):
+    with pytest.raises(BadInputRecord):
         parse_json_record(line)
 
 
@@ -156,5 +156,5 @@ def test_numbers_as_spreadsheets_and_data_frames_write_them(line: bytes) -> None
     ],
 )
 def test_what_is_wrong_with_a_line_is_said(line: bytes, said: str) -> None:
-    with pytest.raises(BadRecord, match=said):
+    with pytest.raises(BadInputRecord, match=said):
         parse_json_record(line)

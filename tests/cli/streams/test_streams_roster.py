@@ -13,7 +13,7 @@ from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
 from ottla.streams.roster.overview import application
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 
@@ -38,7 +38,7 @@ async def test_applications_are_listed_with_their_workers(
 
     async with ottla.connect(servers) as client, client.producer(key=str, value=int) as producer:
         await producer.send("sales", 1, key="a")
-        worker = Worker(app, ",".join(servers), "127.0.0.1:0", str(tmp_path))
+        worker = ApplicationWorker(app, ",".join(servers), "127.0.0.1:0", str(tmp_path))
         running = asyncio.create_task(worker.run())
         while True:
             await asyncio.sleep(0.05)

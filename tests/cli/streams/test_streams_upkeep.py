@@ -12,7 +12,7 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
-from ottla.streams.worker import Worker
+from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 PROGRAM = """
@@ -72,7 +72,7 @@ async def test_dead_letters_go_through_the_corrected_step_again(
         async with client.producer(value=str) as producer:
             for text in ("1", "twelve", "3", "none"):
                 await producer.send("texts", text)
-        worker = asyncio.create_task(Worker(app_of(program), ",".join(servers), None, str(tmp_path)).run())
+        worker = asyncio.create_task(ApplicationWorker(app_of(program), ",".join(servers), None, str(tmp_path)).run())
         assert await read(client, "dlq.streams-parser", 2) == ["none", "twelve"]
         assert await read(client, "numbers", 2) == ["1", "3"]
 
@@ -110,7 +110,9 @@ async def test_a_reset_application_begins_anew(servers: LocalCluster, program: P
             for number in range(4):
                 await producer.send("texts", str(number))
         for done in (4, 8):
-            worker = asyncio.create_task(Worker(app_of(program), ",".join(servers), None, str(tmp_path)).run())
+            worker = asyncio.create_task(
+                ApplicationWorker(app_of(program), ",".join(servers), None, str(tmp_path)).run()
+            )
             counts = await read(client, "parities", done)
             assert counts == sorted(["1", "2"] * (done // 2)), "the second time as the first"
             assert await asyncio.to_thread(reset, "-y") == 1, "a worker runs"
@@ -139,7 +141,7 @@ async def test_a_release_is_planned_and_a_changed_store_refused(
     async with ottla.connect(servers) as client:
         async with client.producer(value=str) as producer:
             await producer.send("texts", "1")
-        worker = asyncio.create_task(Worker(app_of(program), ",".join(servers), None, str(tmp_path)).run())
+        worker = asyncio.create_task(ApplicationWorker(app_of(program), ",".join(servers), None, str(tmp_path)).run())
         await read(client, "parities", 1)
         worker.cancel()  # the cluster still knows the meaning of the store
         await asyncio.wait([worker])
@@ -149,7 +151,7 @@ async def test_a_release_is_planned_and_a_changed_store_refused(
         program.write_text("from ottla.streams import tumbling\n" + program.read_text())
         assert await asyncio.to_thread(plan) == (1, {"input texts": "stays", **stay, "store parities": "changed"})
         with pytest.raises(ottla.ConfigError, match="has count, but this release needs count in windows of 60000 ms"):
-            await Worker(app_of(program), ",".join(servers), None, str(tmp_path)).run()
+            await ApplicationWorker(app_of(program), ",".join(servers), None, str(tmp_path)).run()
         program.write_text(text.replace('"parities"', '"new"'))
         assert await asyncio.to_thread(plan) == (
             0,

@@ -9,18 +9,17 @@ from ottla.client.administration.rebalancing import (
     DoesNotFit,
     Machines,
     Move,
-    Place,
     Racks,
     Replicas,
     plan,
     spread,
     vacate,
 )
-from ottla.log.model import BrokerId
+from ottla.log.model import BrokerId, TopicPartitionKey
 
 
 @st.composite
-def layouts(draw: st.DrawFn) -> tuple[dict[Place, Replicas], dict[BrokerId, str | None]]:
+def layouts(draw: st.DrawFn) -> tuple[dict[TopicPartitionKey, Replicas], dict[BrokerId, str | None]]:
     """Draw up to twelve partitions anywhere on up to six brokers, with one replication factor."""
     brokers = [BrokerId(n) for n in range(1, draw(st.integers(1, 6)) + 1)]
     racks = {broker: draw(st.sampled_from(["a", "b", "c"])) for broker in brokers}
@@ -32,23 +31,25 @@ def layouts(draw: st.DrawFn) -> tuple[dict[Place, Replicas], dict[BrokerId, str 
     return partitions, {broker: racks[broker] if named else None for broker in brokers}
 
 
-def carried_out(partitions: dict[Place, Replicas], moves: list[Move]) -> dict[Place, Replicas]:
+def carried_out(partitions: dict[TopicPartitionKey, Replicas], moves: list[Move]) -> dict[TopicPartitionKey, Replicas]:
     return {**partitions, **{move.place: move.after for move in moves}}
 
 
-def held(partitions: dict[Place, Replicas], racks: Racks) -> dict[BrokerId, int]:
+def held(partitions: dict[TopicPartitionKey, Replicas], racks: Racks) -> dict[BrokerId, int]:
     counted = Counter(broker for replicas in partitions.values() for broker in replicas)
     return {broker: counted[broker] for broker in racks}
 
 
-def leads(partitions: dict[Place, Replicas], racks: Racks) -> dict[BrokerId, int]:
+def leads(partitions: dict[TopicPartitionKey, Replicas], racks: Racks) -> dict[BrokerId, int]:
     counted = Counter(replicas[0] for replicas in partitions.values())
     return {broker: counted[broker] for broker in racks}
 
 
 @settings(max_examples=300, deadline=None)
 @given(layouts())
-def test_a_plan_makes_even_and_is_its_own_end(layout: tuple[dict[Place, Replicas], dict[BrokerId, str | None]]) -> None:
+def test_a_plan_makes_even_and_is_its_own_end(
+    layout: tuple[dict[TopicPartitionKey, Replicas], dict[BrokerId, str | None]],
+) -> None:
     before, racks = layout
     moves = plan(before, racks)
     after = carried_out(before, moves)
@@ -64,7 +65,7 @@ def test_a_plan_makes_even_and_is_its_own_end(layout: tuple[dict[Place, Replicas
 @settings(max_examples=300, deadline=None)
 @given(layouts())
 def test_racks_are_as_far_apart_as_they_can_be(
-    layout: tuple[dict[Place, Replicas], dict[BrokerId, str | None]],
+    layout: tuple[dict[TopicPartitionKey, Replicas], dict[BrokerId, str | None]],
 ) -> None:
     before, racks = layout
     if None in racks.values():
@@ -76,7 +77,7 @@ def test_racks_are_as_far_apart_as_they_can_be(
 @settings(max_examples=200, deadline=None)
 @given(layouts())
 def test_without_racks_only_the_surplus_moves(
-    layout: tuple[dict[Place, Replicas], dict[BrokerId, str | None]],
+    layout: tuple[dict[TopicPartitionKey, Replicas], dict[BrokerId, str | None]],
 ) -> None:
     before, racks = layout
     bare = dict.fromkeys(racks)
@@ -93,7 +94,7 @@ def test_without_racks_only_the_surplus_moves(
 @settings(max_examples=200, deadline=None)
 @given(layouts(), st.integers(1, 6))
 def test_a_broker_that_goes_is_left_with_nothing_and_the_others_with_what_they_have(
-    layout: tuple[dict[Place, Replicas], dict[BrokerId, str | None]], goes: int
+    layout: tuple[dict[TopicPartitionKey, Replicas], dict[BrokerId, str | None]], goes: int
 ) -> None:
     before, racks = layout
     left = {broker: rack for broker, rack in racks.items() if broker != goes}
@@ -110,7 +111,7 @@ def test_a_broker_that_goes_is_left_with_nothing_and_the_others_with_what_they_h
 
 
 @st.composite
-def on_machines(draw: st.DrawFn) -> tuple[dict[Place, Replicas], Machines]:
+def on_machines(draw: st.DrawFn) -> tuple[dict[TopicPartitionKey, Replicas], Machines]:
     """Draw six brokers on two to six machines, and partitions that follow the rule."""
     machines = {BrokerId(n): draw(st.sampled_from(["a", "b", ""])) for n in range(1, 7)}
     factor = draw(st.integers(1, len({name or broker for broker, name in machines.items()})))
@@ -128,7 +129,7 @@ def together(replicas: Replicas, machines: Machines) -> bool:
 @settings(max_examples=200, deadline=None)
 @given(on_machines(), st.booleans(), st.integers(1, 6))
 def test_no_move_brings_two_replicas_to_one_machine(
-    layout: tuple[dict[Place, Replicas], Machines], has_racks: bool, goes: int
+    layout: tuple[dict[TopicPartitionKey, Replicas], Machines], has_racks: bool, goes: int
 ) -> None:
     before, machines = layout
     racks = {broker: "rs"[broker % 2] if has_racks else None for broker in machines}

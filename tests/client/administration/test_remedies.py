@@ -2,11 +2,11 @@
 
 import pytest
 
-from ottla.client.administration.remedies import Client, lacks_text, remedy
+from ottla.client.administration.remedies import UnauthorizedClient, lacks_text, remedy
 from ottla.protocol.security.trial import LOG_IN, Refusal
 
 
-def refusals(client: Client, *lacks: str) -> list[Refusal]:
+def refusals(client: UnauthorizedClient, *lacks: str) -> list[Refusal]:
     found = []
     for lack in lacks:
         operation, _, resource = lack.partition(" ")
@@ -27,7 +27,7 @@ def refusals(client: Client, *lacks: str) -> list[Refusal]:
     ],
 )
 def test_the_commands_grant_what_is_lacking(lacks: tuple[str, ...], commands: list[str]) -> None:
-    client = Client("User:a", "p", "h")
+    client = UnauthorizedClient("User:a", "p", "h")
     assert remedy(client, refusals(client, *lacks)) == "; ".join(f"ottla acl grant {each}" for each in commands)
 
 
@@ -45,7 +45,7 @@ def test_the_commands_grant_what_is_lacking(lacks: tuple[str, ...], commands: li
     ],
 )
 def test_a_stranger_gets_a_user(program: str, name: str) -> None:
-    client = Client("User:ANONYMOUS", program, "h")
+    client = UnauthorizedClient("User:ANONYMOUS", program, "h")
     assert remedy(client, refusals(client, LOG_IN)) == f"ottla user add {name}"
     assert lacks_text(refusals(client, LOG_IN)) == "a login"
     both = refusals(client, LOG_IN, "read topic:o")

@@ -15,7 +15,7 @@ import pytest
 
 import ottla.client as asyncio_sdk
 from ottla.client import admin, client, consumer, group_consumer, producer, sync, transaction
-from ottla.client.consume.unfinished_records import InHand, Lease
+from ottla.client.consume.unfinished_records import Lease, UnfinishedRecords
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.client.queue import queue
 from ottla.client.records import ConsumerRecord
@@ -233,7 +233,7 @@ def _until(condition: Any) -> None:
 class LoopBetween(Lease):
     """A lease whose records behind the handler's are taken back right after its ``index`` becomes ``at``."""
 
-    def __init__(self, hand: InHand, at: int) -> None:
+    def __init__(self, hand: UnfinishedRecords, at: int) -> None:
         self.hand, self.at, self.taken = hand, at, {}
         super().__init__([ConsumerRecord("t", 0, offset, 1, None, b"", ()) for offset in range(4)], one_by_one=True)
         self.index = -1
@@ -252,7 +252,7 @@ class LoopBetween(Lease):
 
 @pytest.mark.parametrize("at", [0, 1, 2])
 def test_a_record_that_is_taken_back_while_the_handler_goes_on_to_it_is_handled_or_read_again(at: int) -> None:
-    hand = InHand(SystemClock())
+    hand = UnfinishedRecords(SystemClock())
     lease = LoopBetween(hand, at)
 
     def run(make: object) -> Lease:

@@ -7,7 +7,8 @@ import pytest
 from ottla.client.cluster import connection as module
 from ottla.client.cluster.connection import Connection, ConnectionLost
 from ottla.protocol.frames import JOINED_BYTES_MAX, decode_request, encode_frame
-from ottla.protocol.records import MetadataRequest, ProduceRequest, ProduceResponse
+from ottla.protocol.metadata import MetadataRequest
+from ottla.protocol.produce import ProduceRequest, ProduceResponse
 
 
 class FakeStream:

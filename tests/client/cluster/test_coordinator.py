@@ -3,10 +3,11 @@
 from types import SimpleNamespace
 from typing import Any
 
-from ottla.client.cluster.coordinator import GroupCoordinator
+from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.log.model import BrokerId
+from ottla.protocol.classic_groups import HeartbeatRequest, HeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import Coordinator, FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse
+from ottla.protocol.group_admin import Coordinator, FindCoordinatorResponse
 
 
 class FakeCluster:
@@ -37,7 +38,7 @@ class FakeCluster:
 async def test_a_coordinator_that_the_cluster_has_given_up_is_not_asked_any_more() -> None:
     """The old coordinator hangs, and other nodes know it, so the client does not wait for it either."""
     cluster = FakeCluster()
-    coordinator = GroupCoordinator(cluster, "g")  # type: ignore[arg-type]
+    coordinator = GroupCoordinatorClient(cluster, "g")  # type: ignore[arg-type]
 
     async def beat() -> None:
         await coordinator.ask(HeartbeatRequest("g", 1, "m"), HeartbeatResponse, timeout_s=1)
@@ -55,7 +56,7 @@ async def test_a_coordinator_that_the_cluster_has_given_up_is_not_asked_any_more
 async def test_one_that_is_back_before_we_know_is_looked_up_with_what_is_known_of_all() -> None:
     cluster = FakeCluster()
     cluster.brokers[BrokerId(1)].fenced = True
-    await GroupCoordinator(cluster, "g").ask(  # type: ignore[arg-type]
+    await GroupCoordinatorClient(cluster, "g").ask(  # type: ignore[arg-type]
         HeartbeatRequest("g", 1, "m"), HeartbeatResponse, timeout_s=1
     )
     assert (cluster.asked, cluster.refreshes) == ([1], 1)

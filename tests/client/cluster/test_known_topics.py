@@ -5,11 +5,11 @@ import random
 import pytest
 
 from ottla.client.cluster import known_topics
-from ottla.client.cluster.known_topics import KnownTopics
+from ottla.client.cluster.known_topics import TopicCache
 from ottla.client.cluster.metadata import Cluster
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
 
 
 def topic(name: str, index: int) -> TopicMetadata:
@@ -47,7 +47,7 @@ def test_an_answer_older_than_a_change_that_was_heard_of_still_tells_of_new_topi
 def test_the_order_of_answers_does_not_matter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(known_topics, "TOPICS_MAX", 4)  # more would be dropped
     rng = random.Random(seed)
-    known = KnownTopics()
+    known = TopicCache()
     newest: dict[str, tuple[int, TopicMetadata]] = {}
     for index in rng.sample(range(40), 30):
         for name in rng.sample("abcd", 2):
@@ -63,7 +63,7 @@ def test_the_order_of_answers_does_not_matter(seed: int, monkeypatch: pytest.Mon
 
 def test_a_name_that_was_dropped_does_not_go_back_either(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(known_topics, "TOPICS_MAX", 2)
-    known = KnownTopics()
+    known = TopicCache()
     known.learn(missing("gone"), 50)
     for number in range(5):
         known.learn(topic(f"t{number}", 60), 60)

@@ -16,7 +16,9 @@ from ottla.client.errors import ConfigError, ConnectFailed, RequestFailed, Topic
 from ottla.client.testing import cluster as cluster_of_nodes
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import DescribeNodeRequest, DescribeNodeResponse, ErrorResponse, MetadataRequest
+from ottla.protocol.metadata import MetadataRequest
+from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
+from ottla.protocol.records import ErrorResponse
 from tests.client.fake_broker import FakeCluster
 
 from ...nobody import NOBODY

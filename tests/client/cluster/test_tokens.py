@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client.cluster.login import NoAnswer, TokenFunction, _called, credentials_of
+from ottla.client.cluster.login import LoginTimeout, TokenFunction, _called, credentials_of
 from ottla.client.errors import ConfigError
 
 
@@ -17,7 +17,7 @@ async def test_the_file_of_a_token_is_read_again(tmp_path: Path) -> None:
     file.write_text("second\n")
     assert await _called(found.new_token) == "second"
     file.write_text("")
-    with pytest.raises(NoAnswer, match="must have one line"):
+    with pytest.raises(LoginTimeout, match="must have one line"):
         await _called(found.new_token)
 
 
@@ -37,5 +37,5 @@ async def test_a_function_may_return_the_token_later(function: TokenFunction) ->
 async def test_what_cannot_be_a_token_is_refused(token: str, tmp_path: Path) -> None:
     with pytest.raises(ConfigError):
         credentials_of(None, None, token, {})
-    with pytest.raises(NoAnswer, match="characters that no token has"):
+    with pytest.raises(LoginTimeout, match="characters that no token has"):
         await _called(lambda: token)

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.client import connect
-from ottla.client.consume.unfinished_records import ColumnLease, InHand
+from ottla.client.consume.unfinished_records import ColumnLease, UnfinishedRecords
 from ottla.client.records import RecordColumns
 from ottla.log.environment.clock import SystemClock
 from ottla.log.model import TopicPartition
@@ -60,7 +60,7 @@ def test_partitions_that_are_lost_meanwhile_are_left_out() -> None:
     def columns(partition: int, offset: int) -> RecordColumns[bytes, bytes]:
         return RecordColumns("t", partition, [offset, offset + 1], [1, 1], [None, None], [b"x", b"y"], [(), ()])
 
-    hand, lease = InHand(SystemClock()), ColumnLease()
+    hand, lease = UnfinishedRecords(SystemClock()), ColumnLease()
     hand.lease(lease)
     for partition, offset in ((0, 5), (1, 5), (0, 7)):
         lease.add(columns(partition, offset))

@@ -10,7 +10,7 @@ from ottla.client.client import connect
 from ottla.client.errors import CorruptBatchError
 from ottla.client.records import RecordColumns
 from ottla.client.serializers import UndecodableRecord
-from ottla.log.batch.records import BatchBuilder
+from ottla.log.batch.batch_builder import BatchBuilder
 from tests.client.fake_broker import FakeCluster, Partition
 from tests.client.test_consumer import fill
 from tests.client.test_group_consumer import QUICK, in_group, soon, take, until

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.client.client import connect
-from ottla.client.consume.options import LogTruncated, Partition
-from ottla.client.consume.read_epochs import RUNS_MAX, EpochTrail
+from ottla.client.consume.options import LogTruncated, PartitionState
+from ottla.client.consume.read_epochs import RUNS_MAX, ReadEpochs
 from ottla.client.testing import cluster as real_cluster
 from ottla.log.model import LeaderEpoch, Offset, TopicId
-from ottla.protocol.records import FetchRequest
+from ottla.protocol.fetch import FetchRequest
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill
 from tests.client.test_group_consumer import in_group, soon, take, until
@@ -23,7 +23,7 @@ STEPS = st.lists(st.one_of(BATCH, st.integers(0, 30)), max_size=30)  # a batch, 
 
 @given(STEPS)
 def test_the_trail_knows_what_was_read_and_nothing_else(steps: list[Any]) -> None:
-    trail, known, end, epoch = EpochTrail(), dict[int, int](), 0, 0
+    trail, known, end, epoch = ReadEpochs(), dict[int, int](), 0, 0
     for step in steps:
         if isinstance(step, int):
             known = {offset: was for offset, was in known.items() if offset < step} if step - 1 in known else {}
@@ -40,7 +40,7 @@ def test_the_trail_knows_what_was_read_and_nothing_else(steps: list[Any]) -> Non
 
 
 def test_a_trail_is_bounded() -> None:
-    trail = EpochTrail()
+    trail = ReadEpochs()
     for number in range(2 * RUNS_MAX):
         trail.add(Offset(number), Offset(number + 1), LeaderEpoch(number))
     assert trail.before(RUNS_MAX) is None
@@ -48,7 +48,7 @@ def test_a_trail_is_bounded() -> None:
 
 
 def test_what_was_read_ahead_and_dropped_is_forgotten() -> None:
-    partition = Partition("t", TopicId("T"), 0, 0)
+    partition = PartitionState("t", TopicId("T"), 0, 0)
     for base, epoch in ((0, 3), (5, 4)):
         partition.fetched(SimpleNamespace(base_offset=base, next_offset=base + 5, leader_epoch=epoch))
     partition.moved_to(Offset(3))

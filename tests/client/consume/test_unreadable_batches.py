@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pytest
 
-from ottla.broker.api.batch_gate import BatchGate
+from ottla.broker.api.batch_gate import BatchValidator
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client import CorruptBatchError, sync
 from ottla.client.testing import cluster
@@ -33,7 +33,7 @@ def node():
     with cluster(kafka=True) as running, closing(Broker(running.kafka_servers[0])) as broker:
         broker.ask(ApiKey.CREATE_TOPICS, 7, creation("t", {}))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(BatchGate, "admit", lambda gate, replica, batch, source: batch)
+            patch.setattr(BatchValidator, "admit", lambda gate, replica, batch, source: batch)
             for batch in batches:
                 assert not any(errors_in(broker.ask(ApiKey.PRODUCE, 9, produce_request("t", batch.encode()))))
         yield running

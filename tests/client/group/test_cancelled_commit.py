@@ -3,7 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from ottla.client.group.commits import Commits, Identity, Place
+from ottla.client.group.commits import Commits, MemberIdentity, OffsetAndMetadata
 from ottla.log.model import TopicPartition
 
 from ...log.builders import HandClock
@@ -17,9 +17,9 @@ async def test_the_stored_offset_is_unknown_after_a_cancelled_commit():
         await asyncio.Event().wait()
 
     coordinator = SimpleNamespace(cluster=SimpleNamespace(clock=HandClock()), group="g", ask=ask)
-    commits = Commits(coordinator, lambda: Identity("m", 1), lambda: {key}, lambda: None)
+    commits = Commits(coordinator, lambda: MemberIdentity("m", 1), lambda: {key}, lambda: None)
     commits.stored[key] = 21
-    task = asyncio.create_task(commits.commit({key: Place(20)}, timeout_s=1))
+    task = asyncio.create_task(commits.commit({key: OffsetAndMetadata(20)}, timeout_s=1))
     await sent.wait()
     task.cancel()
     await asyncio.wait([task])

@@ -3,19 +3,19 @@
 from types import SimpleNamespace
 from typing import Any
 
-from ottla.client.cluster.coordinator import GroupCoordinator
+from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.errors import OttlaError, error_for
 from ottla.client.group.classic_membership import ClassicMembership, ClassicSubscription
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
+from ottla.protocol.classic_groups import LeaveGroupRequest, LeaveGroupResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import LeaveGroupRequest, LeaveGroupResponse
 
 
-class Moved(GroupCoordinator):
+class Moved(GroupCoordinatorClient):
     """A coordinator that has moved to another node at the first attempts."""
 
     def __init__(self, refusals: list[OttlaError]) -> None:
-        super().__init__(SimpleNamespace(chance=SystemChance()), "g")  # type: ignore[arg-type]
+        super().__init__(SimpleNamespace(chance=SystemRandomSource()), "g")  # type: ignore[arg-type]
         self.refusals = refusals
         self.heard: list[Any] = []
 
@@ -26,7 +26,7 @@ class Moved(GroupCoordinator):
         return LeaveGroupResponse(ErrorCode.NONE, ())
 
 
-def member_of(coordinator: GroupCoordinator, instance_id: str | None = None) -> ClassicMembership:
+def member_of(coordinator: GroupCoordinatorClient, instance_id: str | None = None) -> ClassicMembership:
     about = ClassicSubscription("g", 10_000, 10_000, (), instance_id)
     membership = ClassicMembership(coordinator, about, SimpleNamespace(), SimpleNamespace())  # type: ignore[arg-type]
     membership._member_id = "m"

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from ottla.client.cluster.coordinator import GroupCoordinator
+from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.group import classic_membership
 from ottla.client.group.classic_membership import ClassicMembership, ClassicSubscription, _Rejoin
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.model import TopicPartition
 from ottla.protocol.classic_groups import HeartbeatResponse, JoinGroupResponse, SyncGroupResponse
 from ottla.protocol.error_codes import ErrorCode
@@ -26,12 +26,12 @@ class HandClock:
         return self.now_s
 
 
-class Slow(GroupCoordinator):
+class Slow(GroupCoordinatorClient):
     """A coordinator whose answer to a sync is read ``late_s`` after the request."""
 
     def __init__(self, late_s: float, heartbeat: ErrorCode) -> None:
         self.clock = HandClock()
-        super().__init__(SimpleNamespace(chance=SystemChance(), clock=self.clock), "g")  # type: ignore[arg-type]
+        super().__init__(SimpleNamespace(chance=SystemRandomSource(), clock=self.clock), "g")  # type: ignore[arg-type]
         self.late_s, self.heartbeat = late_s, heartbeat
         self.asked: list[str] = []
 

@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 from typing import Any
 
-from ottla.client.group.commits import Commits, Identity
+from ottla.client.group.commits import Commits, MemberIdentity
 from ottla.log.model import TopicPartition
+from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse
 
 KEYS = frozenset(TopicPartition(topic, number) for topic in ("orders", "bills", "letters") for number in range(20))
 
@@ -29,7 +29,7 @@ class Coordinator:
 
 async def test_what_is_asked_has_an_order_that_no_hash_decides() -> None:
     coordinator = Coordinator()
-    commits = Commits(coordinator, lambda: Identity("m", 1), lambda: KEYS, lambda: None)  # type: ignore[arg-type]
+    commits = Commits(coordinator, lambda: MemberIdentity("m", 1), lambda: KEYS, lambda: None)  # type: ignore[arg-type]
     assert set(await commits.fetch(KEYS)) == KEYS
     (request,) = coordinator.asked
     assert [(each.topic, each.partition) for each in request.partitions or ()] == sorted(KEYS)

@@ -3,14 +3,22 @@
 from hypothesis import given, settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.client.group.consumer_member import UNRELEASED_S_MAX, Assign, GroupMember, Lose, Revoke, Step, Subscription
+from ottla.client.group.consumer_member import (
+    UNRELEASED_S_MAX,
+    Assign,
+    Lose,
+    MemberStateMachine,
+    RebalanceStep,
+    Revoke,
+    Subscription,
+)
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.groups import (
+from ottla.protocol.consumer_groups import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.error_codes import ErrorCode
 from tests.client.fake_groups import FakeGroups
 
 PARTITIONS = 5
@@ -24,9 +32,9 @@ class Members(RuleBasedStateMachine):
     def begin(self) -> None:
         self.now_s = 0.0
         self.groups = FakeGroups(lambda: {"t": ("id", PARTITIONS)})
-        self.members = {f"m{n}": GroupMember(f"m{n}", Subscription("g", TOPICS, 1000), 0.0) for n in range(3)}
+        self.members = {f"m{n}": MemberStateMachine(f"m{n}", Subscription("g", TOPICS, 1000), 0.0) for n in range(3)}
         self.asked: dict[str, ConsumerGroupHeartbeatRequest] = {}
-        self.steps: dict[str, Step] = {}
+        self.steps: dict[str, RebalanceStep] = {}
         self.left: set[str] = set()
 
     names = st.sampled_from(["m0", "m1", "m2"])
@@ -121,8 +129,8 @@ TestMembers = Members.TestCase
 TestMembers.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)
 
 
-def joined(*numbers: int) -> GroupMember:
-    member = GroupMember("m", Subscription("g", TOPICS, 1000), 0.0)
+def joined(*numbers: int) -> MemberStateMachine:
+    member = MemberStateMachine("m", Subscription("g", TOPICS, 1000), 0.0)
     member.heartbeat()
     member.accept(_answer(1, *numbers), 0.0, 0.1)
     step = member.next_step()
@@ -201,9 +209,9 @@ def test_a_refusal_for_good_is_a_failure() -> None:
 
 
 def test_a_static_member_that_leaves_will_be_back() -> None:
-    member = GroupMember("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
+    member = MemberStateMachine("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
     assert member.leave() is None
-    member = GroupMember("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
+    member = MemberStateMachine("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
     member.heartbeat()
     member.accept(_answer(1), 0.0, 0.1)
     leaving = member.leave()
@@ -224,7 +232,7 @@ def test_what_is_being_begun_with_is_not_said_to_be_let_go() -> None:
 
 
 def test_a_static_member_waits_for_one_that_was_killed_and_not_for_one_that_lives() -> None:
-    member = GroupMember("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
+    member = MemberStateMachine("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
     unreleased = ConsumerGroupHeartbeatResponse(ErrorCode.UNRELEASED_INSTANCE_ID, "i is still a member")
 
     def ask(now_s: float, response: ConsumerGroupHeartbeatResponse) -> None:

@@ -5,10 +5,10 @@ from typing import Any
 
 from ottla.client.consume.options import ConsumerOptions
 from ottla.client.consume.reader import Decoding
-from ottla.client.group.commits import Place
+from ottla.client.group.commits import OffsetAndMetadata
 from ottla.client.group.options import GroupOptions
 from ottla.client.group.partitions import LATE_S, GroupPartitions
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.model import TopicPartition
 
 MINE = frozenset({TopicPartition("t", 0)})
@@ -30,14 +30,14 @@ class Stopped:
 
     async def fetch(self, keys: frozenset[TopicPartition]) -> dict[TopicPartition, Any]:
         self.clock.now_s, self.late_s = self.clock.now_s + self.late_s, 0.0
-        return {key: Place(7) for key in keys}
+        return {key: OffsetAndMetadata(7) for key in keys}
 
 
 async def test_an_answer_that_comes_late_is_asked_for_again() -> None:
     told: list[frozenset[TopicPartition]] = []
     clock = HandClock()
     topic = SimpleNamespace(topic_id="T")
-    cluster = SimpleNamespace(clock=clock, chance=SystemChance(), known_topic=lambda name: topic)
+    cluster = SimpleNamespace(clock=clock, chance=SystemRandomSource(), known_topic=lambda name: topic)
     membership = SimpleNamespace(identity=None, owned=MINE, hurry=None)
     parts = GroupPartitions(
         cluster,  # type: ignore[arg-type]

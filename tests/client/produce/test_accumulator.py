@@ -7,7 +7,7 @@ from hypothesis import given, settings, strategies as st
 
 from ottla.client.errors import BufferFull
 from ottla.client.produce.accumulator import Accumulator
-from ottla.client.produce.batch import Batch, Limits
+from ottla.client.produce.batch import BatchLimits, PendingBatch
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError, OutOfOrderSequence, UnknownProducerId
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, ProducerIdAndEpoch, TopicId, TopicIdPartition
@@ -17,7 +17,7 @@ P0 = TopicIdPartition(TopicId("t"), 0)
 P1 = TopicIdPartition(TopicId("t"), 1)
 
 
-def limits(**changes: object) -> Limits:
+def limits(**changes: object) -> BatchLimits:
     values = {
         "batch_bytes": 110,
         "buffer_bytes": 1 << 20,
@@ -26,7 +26,7 @@ def limits(**changes: object) -> Limits:
         "in_flight_max": 5,
         "idempotent": True,
     }
-    return Limits(**(values | changes))  # type: ignore[arg-type]
+    return BatchLimits(**(values | changes))  # type: ignore[arg-type]
 
 
 def add(accumulator: Accumulator[int], target: TopicIdPartition, number: int, now_s: float = 0.0) -> bool:
@@ -34,7 +34,7 @@ def add(accumulator: Accumulator[int], target: TopicIdPartition, number: int, no
     return accumulator.append(target, None, value, (), 1, number, size=len(value), now_s=now_s, batch_bytes_max=1 << 20)
 
 
-def drain(accumulator: Accumulator[int], now_s: float = 0.0) -> list[Batch[int]]:
+def drain(accumulator: Accumulator[int], now_s: float = 0.0) -> list[PendingBatch[int]]:
     return accumulator.drain(now_s, 4 << 20, lambda _: True)
 
 
@@ -258,12 +258,12 @@ def test_every_record_is_stored_once_and_in_order_whatever_happens(
     chance = random.Random(seed)
     accumulator = identified(linger_s=linger_s, delivery_timeout_s=delivery_timeout_s)
     logs = {P0: Log(), P1: Log()}
-    flying: dict[TopicIdPartition, list[tuple[Batch[int], bytes]]] = {P0: [], P1: []}
+    flying: dict[TopicIdPartition, list[tuple[PendingBatch[int], bytes]]] = {P0: [], P1: []}
     stored: list[int] = []
     failed: list[int] = []
     now_s, appended, next_id = 0.0, 0, 2
 
-    def failed_batch(batch: Batch[int]) -> None:
+    def failed_batch(batch: PendingBatch[int]) -> None:
         failed.extend(batch.waiters)
 
     def deliver(target: TopicIdPartition, calm: bool) -> None:

@@ -8,7 +8,7 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.errors import TopicNotFound
 from ottla.client.produce.accumulator import Accumulator
-from ottla.client.produce.batch import Batch
+from ottla.client.produce.batch import PendingBatch
 from ottla.log.model import TopicId, TopicIdPartition
 from tests.client.fake_broker import FakeCluster
 
@@ -22,7 +22,7 @@ def values(cluster: FakeCluster) -> list[bytes | None]:
     return [record.value for record in cluster.topics["t"].partitions[0].records()]
 
 
-def drain(accumulator: Accumulator[int], *targets: TopicIdPartition) -> list[Batch[int]]:
+def drain(accumulator: Accumulator[int], *targets: TopicIdPartition) -> list[PendingBatch[int]]:
     """Return the batches that are sent now to these partitions. The others have no leader."""
     return accumulator.drain(0.0, 1 << 20, lambda target: target in targets)
 

@@ -15,7 +15,7 @@ from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.produce.partitioner import partition_for_key
 from ottla.client.produce.recent_keys import RecentKeys
 from ottla.client.serializers import UnencodableRecord
-from ottla.log.batch.records import Record
+from ottla.log.batch.batch_format import Record
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.fake_broker import FakeCluster
 

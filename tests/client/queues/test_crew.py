@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.client.queue.crew import Crews, Worker
-from ottla.client.queue.topic import TopicOfJobs
-from ottla.log.environment.chance import SystemChance
+from ottla.client.queue.crew import QueueCallbacks, SharedFetchers
+from ottla.client.queue.topic import QueueTopic
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
 
-TOPICS = (TopicOfJobs("jobs", "AAAAAAAAAAEAAAAAAAAAAg"),)
+TOPICS = (QueueTopic("jobs", "AAAAAAAAAAEAAAAAAAAAAg"),)
 
 
 class FakeTaking:
@@ -34,7 +34,7 @@ class FakeTaking:
 class FakeQueue:
     def __init__(self, idle=0, ahead=0):
         self.idle, self.ahead, self.jobs, self.errors = idle, ahead, [], []
-        self.worker = Worker(
+        self.worker = QueueCallbacks(
             lambda: self.idle, lambda: self.idle + self.ahead, self.arrived, self.errors.append, lambda: None
         )
 
@@ -53,7 +53,7 @@ def jobs(count):
 
 @pytest.fixture
 def crews():
-    return Crews(SimpleNamespace(clock=SystemClock(), chance=SystemChance()))
+    return SharedFetchers(SimpleNamespace(clock=SystemClock(), chance=SystemRandomSource()))
 
 
 def join(crews, *workers):

@@ -15,7 +15,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client import sync
 from ottla.client.queue import queue as queue_module
-from ottla.client.queue.leasing import Leasing
+from ottla.client.queue.leasing import LeaseManager
 from ottla.client.testing import cluster
 
 from .test_queue import client as client, dead_letters, put, servers as servers
@@ -264,7 +264,7 @@ async def test_the_last_attempt_after_an_expired_lock_runs_alone(client, others_
     monkeypatch.setattr(queue_module, "DRAIN_S", 0.6 if others_are_long else 60)
     topic = f"alone-{others_are_long}"
     await put(client, topic, b"suspect", **attempts(2), **ONE_SECOND_LOCKS)
-    assert len(await Leasing(client.cluster).take(topic, topic, 1, 30)) == 1  # as a worker that dies
+    assert len(await LeaseManager(client.cluster).take(topic, topic, 1, 30)) == 1  # as a worker that dies
     async with client.producer() as producer:
         for number in range(400):
             producer.send_nowait(topic, b"%d" % number)

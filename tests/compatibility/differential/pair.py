@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from ottla.broker.kafka.versions import SERVED, ApiKey
+from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from tests.broker.kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from tests.broker.kafka.node import Raw
 
@@ -139,7 +139,7 @@ class Pair:
         return f"{self._prefix}-{self._names}"
 
     def version(self, key, oldest=0):
-        return self.rng.randint(max(oldest, SERVED[key].oldest), SERVED[key].newest)
+        return self.rng.randint(max(oldest, SUPPORTED_VERSIONS[key].oldest), SUPPORTED_VERSIONS[key].newest)
 
     def compare(self, kind, request, ottla, kafka):
         self.compared += 1

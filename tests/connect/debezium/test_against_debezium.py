@@ -23,7 +23,7 @@ from ottla.connect.settings import configured
 from ottla.connect.tasks.calls import call
 from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.source_task import SourceTask
-from ottla.connect.testing import MemoryLedger
+from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import SECONDS_MAX, limited
 from tests.connect.debezium.history import COLUMNS, ROWS, SETUP, STEPS, TABLES, TYPES, insert_all_types
 from tests.connect.postgres_server import postgres
@@ -123,7 +123,7 @@ async def postgres_source(url, settings):
     given = {"tables": list(TABLES), "topic": "shop.{schema}.{table}", "format": "debezium", "migrations": "warn"}
     source = configured(PostgresSource, {"url": url, "decimals": settings.decimals, **given})
     source.connector_name, source.errors_tolerance = "shop", "none"
-    ledger = MemoryLedger()
+    ledger = MemoryOffsetStore()
     running = asyncio.create_task(SourceTask(source, ledger, None, again_s=0.01, quiet_commit_s=0).run())
 
     async def next_record():

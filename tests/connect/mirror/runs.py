@@ -17,7 +17,7 @@ from ottla.client import ConfigError
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.postgres import pieces, stream
 from ottla.connect.run import make_task
-from ottla.connect.tasks.ledger import ClusterLedger
+from ottla.connect.tasks.ledger import ClusterOffsetStore
 
 from .histories import PRELUDE, History, literal, quoted
 
@@ -45,7 +45,7 @@ class Connector:
     async def _run(self):
         while self.refusal is None:
             task = self.task = make_task(
-                self._client, self._configured, ClusterLedger(self._client, self._configured.name)
+                self._client, self._configured, ClusterOffsetStore(self._client, self._configured.name)
             )
             try:
                 await task.run()

@@ -15,7 +15,7 @@ async def test_a_truncated_topic_is_read_again_from_its_beginning(monkeypatch) -
     async with asyncio.timeout(SECONDS_MAX), FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 10)
-        running = asyncio.create_task(follower.Follower(client, "t", None, lambda: None).run())
+        running = asyncio.create_task(follower.TopicReader(client, "t", None, lambda: None).run())
         try:
             assert [await seen.get() for _ in range(10)] == list(range(10))
             del topic.partitions[0].batches[1:]

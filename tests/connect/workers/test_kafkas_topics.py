@@ -9,9 +9,9 @@ import pytest
 from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.connect.tasks.encoding import position_value, unit_key
-from ottla.connect.tasks.supervisor import State
+from ottla.connect.tasks.supervisor import ConnectorStatus
 from ottla.connect.workers.changes import encoded
-from ottla.connect.workers.configs import Configs, Target, created, removed, restarted, targeted
+from ottla.connect.workers.configs import Configs, TargetState, created, removed, restarted, targeted
 from ottla.connect.workers.statuses import Status, Statuses, status_record, topic_record
 from tests.connect.kafka_connect.story import ANSWERS, LINES
 from tests.connect.workers.running import until, workers
@@ -29,9 +29,9 @@ def test_configs_have_kafkas_bytes() -> None:
     properties = {**LINES, "name": "lines"}
     ours = [
         *written(created("lines", properties)),
-        *written(targeted("lines", Target.PAUSED)),
-        *written(targeted("lines", Target.STOPPED)),
-        *written(targeted("lines", Target.STARTED)),
+        *written(targeted("lines", TargetState.PAUSED)),
+        *written(targeted("lines", TargetState.STOPPED)),
+        *written(targeted("lines", TargetState.STARTED)),
         *written(restarted("lines", include_tasks=True, only_failed=False)),
         *written(removed("lines", properties))[:2],
     ]
@@ -52,7 +52,7 @@ def test_states_have_kafkas_bytes() -> None:
             told = about["topic"]
             ours = topic_record((told["connector"], told["task"]), told["name"], told["discoverTimestamp"])
         else:
-            status = Status(State(about["state"]), about["worker_id"], about["version"], about["trace"])
+            status = Status(ConnectorStatus(about["state"]), about["worker_id"], about["version"], about["trace"])
             ours = status_record(key, status)
             about["generation"] = 0  # we have none
         assert written(dict([ours])) == [[key, json.dumps(about, separators=(",", ":"))]]
@@ -65,7 +65,7 @@ def test_kafkas_topics_are_understood() -> None:
     for offset, (key, value) in enumerate(STATUS):
         statuses.replay(key or "", value and json.loads(value), offset)
     assert configs.connectors == {"lines": {**LINES, "name": "lines"}}
-    assert configs.target("lines") is Target.PAUSED
+    assert configs.target("lines") is TargetState.PAUSED
     for offset, (key, value) in enumerate(CONFIGS[11:], 11):
         configs.replay(key or "", value and json.loads(value), offset)
     assert (configs.connectors, statuses.connectors, statuses.tasks) == ({}, {}, {})

@@ -6,15 +6,15 @@ from hypothesis import given, strategies as st
 
 from ottla.client.group.assignors import ASSIGNORS, TopicPartition
 from ottla.connect.workers.groups import SLOTS
-from ottla.connect.workers.placement import Task, place
+from ottla.connect.workers.placement import ConnectorTaskId, place
 from ottla.protocol.subscriptions import MemberSubscription
 
 
-def tasks(count: int, name: str = "c") -> list[Task]:
+def tasks(count: int, name: str = "c") -> list[ConnectorTaskId]:
     return [(f"{name}{number}", 0) for number in range(count)]
 
 
-def load(placed: dict[Task, int], owners: dict[int, str]) -> Counter[str]:
+def load(placed: dict[ConnectorTaskId, int], owners: dict[int, str]) -> Counter[str]:
     return Counter(owners[slot] for slot in placed.values())
 
 
@@ -24,7 +24,7 @@ def load(placed: dict[Task, int], owners: dict[int, str]) -> Counter[str]:
     wanted=st.sets(st.sampled_from(tasks(60))),
 )
 def test_placed_tasks_stay_and_new_ones_go_where_the_fewest_are(
-    owners: dict[int, str], old: dict[Task, int], wanted: set[Task]
+    owners: dict[int, str], old: dict[ConnectorTaskId, int], wanted: set[ConnectorTaskId]
 ) -> None:
     found = place(wanted, old, owners)
     assert found.keys() == wanted

@@ -4,7 +4,7 @@ import traceback
 
 import pytest
 
-from ottla.connect.tasks.supervisor import State
+from ottla.connect.tasks.supervisor import ConnectorStatus
 from ottla.connect.workers.statuses import Status
 
 LIBPQ = "connection failed: Connection refused\n\tIs the server running on that host?\nHINT: none"
@@ -30,9 +30,9 @@ def in_group() -> str:
 
 @pytest.mark.parametrize("trace", [trace_of(OSError(LIBPQ)), trace_of(OSError(LIBPQ))[30:], in_group()])
 def test_it_is_the_first_line_of_the_last_error(trace: str) -> None:
-    assert Status(State.FAILED, "w", trace=trace).summary == "OSError: connection failed: Connection refused"
+    assert Status(ConnectorStatus.FAILED, "w", trace=trace).summary == "OSError: connection failed: Connection refused"
 
 
 @pytest.mark.parametrize(("trace", "summary"), [(None, ""), (LIBPQ, "connection failed: Connection refused")])
 def test_without_a_traceback(trace: str | None, summary: str) -> None:
-    assert Status(State.FAILED, "w", trace=trace).summary == summary
+    assert Status(ConnectorStatus.FAILED, "w", trace=trace).summary == summary

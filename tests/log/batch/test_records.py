@@ -7,10 +7,12 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.batch import record_decoder, record_encoder
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import HEADER_SIZE, Record
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.record_spans import record_spans
-from ottla.log.batch.records import HEADER_SIZE, BatchBuilder, Record, RecordBatch, batches_in, stamp, whole_batches_in
+from ottla.log.batch.records import RecordBatch, batches_in, stamp, whole_batches_in
 from ottla.log.batch.varints import decode_varint, encode_varint
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId

@@ -7,7 +7,8 @@ from typing import TypeVar
 
 import pytest
 
-from ottla.log.batch.records import BatchBuilder, Record
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import Record
 from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from ottla.log.cleaning.cleaner import Source
+from ottla.log.cleaning.cleaner import CleanableSegment
 from ottla.log.cleaning.scrub import check_read, scrub
 from ottla.log.directory.manager import LogManager
 from ottla.log.errors import CorruptBatch, CorruptCheckpoint, CorruptLog
@@ -25,7 +25,7 @@ def filled(storage: CrashingStorage) -> PartitionLog:
 
 
 def scrubbed(storage: CrashingStorage, log: PartitionLog, *, gaps: bool = False) -> None:
-    sources = [Source.of(segment) for segment in log.segments]
+    sources = [CleanableSegment.of(segment) for segment in log.segments]
     for _ in scrub(storage, sources, log.epochs, gaps=gaps):
         pass
 
@@ -63,7 +63,7 @@ def test_a_file_cut_short_is_found() -> None:
 def test_what_left_the_log_meanwhile_is_no_damage() -> None:
     storage = CrashingStorage()
     log = filled(storage)
-    sources = [Source.of(segment) for segment in log.segments]
+    sources = [CleanableSegment.of(segment) for segment in log.segments]
     storage.remove(sources[0].path)
     for _ in scrub(storage, sources, log.epochs, gaps=False):
         pass

@@ -14,7 +14,7 @@ from ottla.log.batch.markers import Marker
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import LogDirectories
-from ottla.log.directory.directory_identity import Owner
+from ottla.log.directory.directory_identity import DirectoryOwner
 from ottla.log.directory.log_move import LogMove
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog
@@ -33,7 +33,9 @@ CHANGING = (*GROWING, *GROWING, "cut", "retain")
 
 
 def opened(storage: CrashingStorage, *paths: Path) -> LogDirectories:
-    return LogDirectories.open(storage, DATA, paths or (SOURCE, TARGET), Owner("c", 1), HandClock(), SeededChance(1), 0)
+    return LogDirectories.open(
+        storage, DATA, paths or (SOURCE, TARGET), DirectoryOwner("c", 1), HandClock(), SeededChance(1), 0
+    )
 
 
 def started(storage: CrashingStorage, *paths: Path, power_was_lost: bool = True) -> LogDirectories:

@@ -9,7 +9,7 @@ import pytest
 from ottla.log.config import LogConfig
 from ottla.log.directory.ballast import restore_ballast
 from ottla.log.directory.directories import PROBATION_MS, LogDirectories, parse_paths
-from ottla.log.directory.directory_identity import ForeignDirectory, Owner
+from ottla.log.directory.directory_identity import DirectoryOwner, ForeignDirectory
 from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.data_directory import DataDirectory
@@ -19,7 +19,7 @@ from ..builders import TOPIC_ID, HandClock, batch
 from ..upkeep import drive, housekeeper_of
 
 DATA, ONE, TWO = Path("/data"), Path("/one"), Path("/two")
-OWNER = Owner("cluster-id", 1)
+OWNER = DirectoryOwner("cluster-id", 1)
 E0 = LeaderEpoch(0)
 TIMES = itertools.count()
 
@@ -28,7 +28,7 @@ def name(number: int) -> TopicPartition:
     return TopicPartition("orders", number)
 
 
-def opened(storage: CrashingStorage, *paths: Path, owner: Owner = OWNER) -> LogDirectories:
+def opened(storage: CrashingStorage, *paths: Path, owner: DirectoryOwner = OWNER) -> LogDirectories:
     storage.mkdir(DATA)
     storage.sync_directory(Path("/"))
     clock = HandClock()
@@ -156,8 +156,8 @@ def test_a_directory_that_is_no_longer_named_is_lost_too() -> None:
     assert [lost.topic_partition for lost in again.quarantined] == [name(0)]
 
 
-@pytest.mark.parametrize("other", [Owner("cluster-id", 2), Owner("other-id", 1)])
-def test_another_nodes_directory_is_refused(other: Owner) -> None:
+@pytest.mark.parametrize("other", [DirectoryOwner("cluster-id", 2), DirectoryOwner("other-id", 1)])
+def test_another_nodes_directory_is_refused(other: DirectoryOwner) -> None:
     storage = CrashingStorage()
     filled(storage)
     with pytest.raises(ForeignDirectory, match="belongs to node 1 of cluster cluster-id"):

@@ -13,12 +13,12 @@ from ottla.log.batch.compression import Compression
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.config import LogConfig
 from ottla.log.errors import (
+    BatchTooLarge,
     CorruptBatch,
     InconsistentTopicId,
     LogError,
     OffsetOutOfRange,
     OutOfOrderSequence,
-    RecordTooLarge,
     StorageFailed,
     StorageFull,
     UnexpectedOffset,
@@ -118,7 +118,7 @@ def test_what_a_leader_refuses(storage: CrashingStorage, data: bytes, code: str)
 def test_the_size_limit_is_of_the_whole_batch(storage: CrashingStorage) -> None:
     data = batch(1)
     open_log(storage, max_message_bytes=len(data)).append_as_leader(data, E0)
-    with pytest.raises(RecordTooLarge):
+    with pytest.raises(BatchTooLarge):
         open_log(storage.kill(), max_message_bytes=len(data) - 1).append_as_leader(data, E0)
 
 

@@ -8,7 +8,7 @@ from hypothesis import given, settings, strategies as st
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import InvalidProducerEpoch, LogError, OutOfOrderSequence, UnknownProducerId
 from ottla.log.model import Offset
-from ottla.log.partition.producer_state import Duplicate, ProducerStateManager
+from ottla.log.partition.producer_state import DuplicateBatch, ProducerStateManager
 from tests.log.builders import NOW_MS, batch
 
 TOP = (1 << 31) - 1
@@ -38,7 +38,7 @@ def test_a_new_producer_starts_at_zero() -> None:
 def test_the_last_five_are_duplicates_and_the_sixth_is_not() -> None:
     state = after(*(of(1, 0, 2 * n, 2, offset=100 + 10 * n) for n in range(6)))
     for n in range(1, 6):
-        assert state.check(of(1, 0, 2 * n, 2)) == Duplicate(Offset(100 + 10 * n), Offset(101 + 10 * n), NOW_MS)
+        assert state.check(of(1, 0, 2 * n, 2)) == DuplicateBatch(Offset(100 + 10 * n), Offset(101 + 10 * n), NOW_MS)
     with pytest.raises(OutOfOrderSequence):
         state.check(of(1, 0, 0, 2))
     assert state.check(of(1, 0, 12)) is None
@@ -62,7 +62,7 @@ def test_epochs() -> None:
         state.check(of(1, 4, 2))
     assert state.check(of(1, 4, 0)) is None
     state.update(of(1, 4, 0, offset=9), NOW_MS)
-    assert state.check(of(1, 4, 0)) == Duplicate(Offset(9), Offset(9), NOW_MS)
+    assert state.check(of(1, 4, 0)) == DuplicateBatch(Offset(9), Offset(9), NOW_MS)
     with pytest.raises(OutOfOrderSequence):
         state.check(of(1, 4, 2))
     with pytest.raises(InvalidProducerEpoch):

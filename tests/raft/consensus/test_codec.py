@@ -12,9 +12,9 @@ from ottla.raft.consensus.codec import (
     ConfirmTerm,
     InstallSnapshot,
     MalformedMessage,
-    Message,
     NextIndex,
     PreVote,
+    RaftMessage,
     RequestVote,
     ResponsePreVote,
     ResponseVote,
@@ -52,7 +52,7 @@ messages = st.one_of(
 
 
 @given(messages)
-def test_a_message_arrives_as_it_left(message: Message) -> None:
+def test_a_message_arrives_as_it_left(message: RaftMessage) -> None:
     assert decode(encode(message)) == message
 
 
@@ -63,7 +63,7 @@ def test_any_bytes_are_a_message_or_a_clear_error(data: bytes) -> None:
 
 
 @given(messages, st.data())
-def test_a_changed_byte_is_a_message_or_a_clear_error(message: Message, data: st.DataObject) -> None:
+def test_a_changed_byte_is_a_message_or_a_clear_error(message: RaftMessage, data: st.DataObject) -> None:
     raw = bytearray(encode(message))
     raw[data.draw(st.integers(0, len(raw) - 1))] = data.draw(st.integers(0, 255))
     with contextlib.suppress(MalformedMessage):

@@ -12,7 +12,7 @@ from pysyncobj.syncobj import _COMMAND_TYPE
 from ottla.raft.consensus.codec import AppendEntries, MalformedMessage, decode
 from ottla.raft.consensus.pysyncobj_core import Applied
 from ottla.raft.consensus.pysyncobj_pin import PickleForbidden
-from ottla.raft.membership.quorum import Outcome
+from ottla.raft.membership.quorum import ProposalStatus
 
 from ..cluster import World
 from ..lonely import Lonely
@@ -125,7 +125,7 @@ async def test_d15_ours_tells_unknown_at_the_deadline(tmp_path: Any) -> None:
             if node is not leader:
                 await node.stop()
         proposal = await leader.q.propose(b"x", 0.05)
-        assert proposal.outcome is Outcome.UNKNOWN
+        assert proposal.outcome is ProposalStatus.UNKNOWN
 
 
 # D17

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla.raft.consensus.codec import AppendEntries, Message, ResponseVote, decode
+from ottla.raft.consensus.codec import AppendEntries, RaftMessage, ResponseVote, decode
 from ottla.raft.consensus.outbound import SEQUENCE, Outbound
 from ottla.wire.stream import StreamEnded
 
@@ -17,7 +17,7 @@ class FakeStream:
     """Accepts messages, or does not."""
 
     def __init__(self) -> None:
-        self.sent: list[tuple[int, Message]] = []
+        self.sent: list[tuple[int, RaftMessage]] = []
         self.room = asyncio.Event()
         self.room.set()
         self.lost = False
@@ -40,7 +40,7 @@ class FakeStream:
         if self.lost:
             raise StreamEnded("lost")
 
-    def messages(self) -> list[Message]:
+    def messages(self) -> list[RaftMessage]:
         return [message for _, message in self.sent]
 
 

@@ -11,16 +11,16 @@ import pytest
 from aiohttp import ClientSession, web
 from msgspec.structs import replace
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus import snapshot_transfer
 from ottla.raft.consensus.compaction import CompactionSettings, SnapshotOffer
 from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotId, SnapshotMeta, SnapshotStore, encode_snapshot
-from ottla.raft.consensus.snapshot_keeper import Captured, SnapshotKeeper, StateHooks
-from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH, SnapshotDesk, SnapshotFetcher, TransferFailed
-from ottla.raft.consensus.voter_set import Endpoint, VoterSet
-from ottla.raft.membership.quorum import Outcome
+from ottla.raft.consensus.snapshot_keeper import Captured, SnapshotManager, StateHooks
+from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH, SnapshotFetcher, SnapshotHandler, TransferFailed
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
+from ottla.raft.membership.quorum import ProposalStatus
 from ottla.raft.peers.proved import when_proved
 
 from ..cluster import CrashingStorage
@@ -32,7 +32,7 @@ EAGER = replace(FAST, compaction=CompactionSettings(entries=30, kept=10))
 async def propose(leader: Node, count: int, size: int = 10) -> int:
     """Commit so many commands, and return the last one's index."""
     outcomes = await asyncio.gather(*(leader.q.propose(b"%d" % i + b"x" * size, WAIT_S) for i in range(count)))
-    assert {outcome.outcome for outcome in outcomes} == {Outcome.OK}
+    assert {outcome.outcome for outcome in outcomes} == {ProposalStatus.OK}
     return max(outcome.index or 0 for outcome in outcomes)
 
 
@@ -112,7 +112,7 @@ class Served:
         self.offsets: list[str] = []
         self.proofs: list[str] = []
         self.fail_after: int | None = None  # requests that are answered
-        self._desk = SnapshotDesk(self.store, secret, "c", self._run)
+        self._desk = SnapshotHandler(self.store, secret, "c", self._run)
 
     async def _run(self, function: Any) -> Any:
         return function()
@@ -137,7 +137,7 @@ class Served:
 
 
 def fetcher_through(session: ClientSession, secret: bytes | None, cluster_id: str) -> SnapshotFetcher:
-    fetcher = SnapshotFetcher(secret, cluster_id, SystemChance())
+    fetcher = SnapshotFetcher(secret, cluster_id, SystemRandomSource())
     fetcher.session = session
     return fetcher
 
@@ -180,22 +180,22 @@ async def test_a_bad_range_is_refused(header: str) -> None:
 async def test_an_answer_is_bound_to_the_question(monkeypatch: pytest.MonkeyPatch) -> None:
     # An old answer, or one whose bytes were changed on the way, proves nothing.
     served = Served()
-    real = SnapshotDesk.handle
+    real = SnapshotHandler.handle
 
-    async def replaying(self: SnapshotDesk, request: web.Request) -> web.Response:
+    async def replaying(self: SnapshotHandler, request: web.Request) -> web.Response:
         answer = await real(self, request)
         transcript = b"snapshot-piece" + b"an older nonce" + bytes(answer.body)  # type: ignore[arg-type]
         answer.headers["X-Ottla-Proof"] = hmac.new(b"s", transcript, hashlib.sha256).hexdigest()
         return answer
 
-    async def changing(self: SnapshotDesk, request: web.Request) -> web.Response:
+    async def changing(self: SnapshotHandler, request: web.Request) -> web.Response:
         answer = await real(self, request)
         answer.body = b"\xff" + bytes(answer.body)[1:]  # type: ignore[arg-type]
         return answer
 
     async with served as url, ClientSession() as session:
         for bad in (replaying, changing):
-            monkeypatch.setattr(SnapshotDesk, "handle", bad)
+            monkeypatch.setattr(SnapshotHandler, "handle", bad)
             with pytest.raises(TransferFailed, match="prove"):
                 await fetcher_through(session, b"s", "c").fetch(url, served.id)
 
@@ -247,15 +247,15 @@ class Offered:
 
 
 async def test_a_leader_that_is_gone_without_a_word_is_not_waited_for_once_another_offers(tmp_path: Path) -> None:
-    voters = {number: Endpoint("127.0.0.1", number) for number in (1, 2, 3)}
-    keeper = SnapshotKeeper(
+    voters = {number: VoterEndpoint("127.0.0.1", number) for number in (1, 2, 3)}
+    keeper = SnapshotManager(
         cluster_id="c",
         founders=VoterSet(voters),
         addresses=voters,
         directory=tmp_path,
         storage=SystemStorage(),
         clock=SystemClock(),
-        chance=SystemChance(),
+        chance=SystemRandomSource(),
         secret=None,
         hooks=StateHooks(lambda: Captured(1, lambda: b""), lambda data: lambda: None),
         run_blocking=lambda call: asyncio.get_running_loop().run_in_executor(None, call),

@@ -3,13 +3,13 @@
 import pytest
 
 from ottla.raft.consensus.pysyncobj_core import Applied
-from ottla.raft.consensus.voter_set import BadVoters, Endpoint, VoterHistory, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import BadVoters, VoterEndpoint, VoterHistory, VoterRecord, VoterSet
 from tests.raft.changing_voters import live_through_changes
 from tests.raft.cluster import Voter, World
 
 
-def endpoint(node_id: int) -> Endpoint:
-    return Endpoint("h", node_id, f"d{node_id}")
+def endpoint(node_id: int) -> VoterEndpoint:
+    return VoterEndpoint("h", node_id, f"d{node_id}")
 
 
 def set_of(*node_ids: int) -> VoterSet:

@@ -15,9 +15,9 @@ from ottla.raft.consensus.wal import WalFull, WriteAheadLog
 from ottla.raft.consensus.wal_format import (
     FILE_HEADER,
     Append,
+    FileStart,
     HardState,
     Reset,
-    Start,
     Truncate,
     WalDamaged,
     decode_record,
@@ -338,7 +338,7 @@ def test_a_file_is_shown_record_by_record(tmp_path: Path) -> None:
     path = tmp_path / "1.wal"
     file = encode_file_header()
     for record in (
-        Start(0, 0),
+        FileStart(0, 0),
         HardState(3, 2),
         Append(1, 3, encode_command(Command(5, None, AllocateProducerIds(7)))),
         Append(2, 3, b"\1"),

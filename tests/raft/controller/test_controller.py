@@ -9,7 +9,7 @@ import pytest
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.raft.consensus.proposals import QuorumUnavailable
-from ottla.raft.controller.controller import Controller, ControllerSettings, Heartbeat, HeartbeatAnswer, SubmitOutcome
+from ottla.raft.controller.controller import Controller, ControllerSettings, Heartbeat, HeartbeatResult, SubmitOutcome
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     Command,
@@ -25,7 +25,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.results import ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.peers.levels import KNOWN, Levels
+from ottla.raft.peers.levels import KNOWN, SupportedLevels
 
 SETTINGS = ControllerSettings()
 STEP_S = 0.2
@@ -156,7 +156,7 @@ class World:
     def epoch(self, broker: int) -> BrokerEpoch:
         return self.machine.image.brokers[BrokerId(broker)].broker_epoch
 
-    def beat(self, broker: int, applied: int | None = None) -> HeartbeatAnswer:
+    def beat(self, broker: int, applied: int | None = None) -> HeartbeatResult:
         index = self.quorum.applied_index if applied is None else applied
         return self.controller.heartbeat(Heartbeat(BrokerId(broker), self.epoch(broker), index))
 
@@ -407,7 +407,7 @@ async def test_a_probe_that_breaks_condemns_nobody(world: World, caplog: pytest.
 
 
 async def test_a_broker_whose_metadata_differs_from_the_majority_is_told(world: World) -> None:
-    def beat(broker: int, digest: bytes) -> HeartbeatAnswer:
+    def beat(broker: int, digest: bytes) -> HeartbeatResult:
         report = Heartbeat(BrokerId(broker), world.epoch(broker), 0, ImageDigest(1000, digest))
         return world.controller.heartbeat(report)
 
@@ -433,7 +433,7 @@ async def test_a_new_controller_knows_nothing_about_levels_before_it_is_told(wor
 
     assert unfit() == {1, 2, 3}
     for number in (1, 2, 3):
-        beat = Heartbeat(BrokerId(number), world.epoch(number), 0, levels=KNOWN if number < 3 else Levels())
+        beat = Heartbeat(BrokerId(number), world.epoch(number), 0, levels=KNOWN if number < 3 else SupportedLevels())
         world.controller.heartbeat(beat)
     assert unfit() == {3}
     world.quorum.become(active=True, term=2)

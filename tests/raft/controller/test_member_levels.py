@@ -8,9 +8,9 @@ from ottla.raft.controller.member_levels import MemberLevels
 from ottla.raft.controller.sessions import Heartbeat
 from ottla.raft.metadata.commands import Body, OpenLevel, RetireNode, SetLevel
 from ottla.raft.metadata.image import Broker, MetadataImage, empty_image
-from ottla.raft.peers.levels import Levels
+from ottla.raft.peers.levels import SupportedLevels
 
-NEW, OLD = Levels(1, 2), Levels()
+NEW, OLD = SupportedLevels(1, 2), SupportedLevels()
 
 
 def image(*members: int, level: int = 1) -> MetadataImage:
@@ -21,7 +21,9 @@ def image(*members: int, level: int = 1) -> MetadataImage:
     return replace(empty_image("c"), brokers=brokers, feature_level=level)
 
 
-def told(*members: int, levels: Levels = NEW, sealed: int = 1, at: float = 0.0, epoch: int = 0) -> MemberLevels:
+def told(
+    *members: int, levels: SupportedLevels = NEW, sealed: int = 1, at: float = 0.0, epoch: int = 0
+) -> MemberLevels:
     """Return the knowledge of a controller of three voters, after heartbeats of these members."""
     heard = MemberLevels(lambda: {1, 2, 3}, 3.0)
     for member in members:
@@ -88,5 +90,5 @@ def test_a_level_is_opened_once() -> None:
 
 def test_a_level_is_not_opened_while_a_release_runs_that_does_not_know_it() -> None:
     raised = replace(image(1, 2, 3, level=3), open_level=2)
-    assert told(1, 2, 3, levels=Levels(1, 2), sealed=3).opening(raised) is None
-    assert told(1, 2, 3, levels=Levels(1, 3), sealed=3).opening(raised) == OpenLevel(3)
+    assert told(1, 2, 3, levels=SupportedLevels(1, 2), sealed=3).opening(raised) is None
+    assert told(1, 2, 3, levels=SupportedLevels(1, 3), sealed=3).opening(raised) == OpenLevel(3)

@@ -4,26 +4,37 @@ from typing import Any
 
 import pytest
 
-from ottla.raft.consensus.voter_set import Endpoint, VoterSet
-from ottla.raft.controller.quorum_keeper import LEARNING_S, Member, SlowLearners, Step, Wish, next_step
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
+from ottla.raft.controller.quorum_keeper import (
+    LEARNING_S,
+    QuorumMember,
+    SlowLearners,
+    VoterPolicy,
+    VoterStep,
+    next_step,
+)
 
 READY = 100
 
 
-def endpoint(node_id: int) -> Endpoint:
-    return Endpoint("h", node_id, f"d{node_id}")
+def endpoint(node_id: int) -> VoterEndpoint:
+    return VoterEndpoint("h", node_id, f"d{node_id}")
 
 
-def members(*node_ids: int, **known: dict[str, Any]) -> dict[int, Member]:
+def members(*node_ids: int, **known: dict[str, Any]) -> dict[int, QuorumMember]:
     """Return members that can vote, unless ``known`` (``n4={"rack": "a"}``) says otherwise."""
-    return {n: Member(n, endpoint(n), **{"behind": 0, **known.get(f"n{n}", {})}) for n in node_ids}
+    return {n: QuorumMember(n, endpoint(n), **{"behind": 0, **known.get(f"n{n}", {})}) for n in node_ids}
 
 
-def step(voters: tuple[int, ...], known: dict[int, Member], wish: Wish | None = None, *, gone: Any = ()) -> Step:
-    return next_step(VoterSet({n: endpoint(n) for n in voters}), voters[0], known, gone, wish or Wish(), READY)
+def step(
+    voters: tuple[int, ...], known: dict[int, QuorumMember], wish: VoterPolicy | None = None, *, gone: Any = ()
+) -> VoterStep:
+    return next_step(VoterSet({n: endpoint(n) for n in voters}), voters[0], known, gone, wish or VoterPolicy(), READY)
 
 
-def then(voters: tuple[int, ...], known: dict[int, Member], wish: Wish | None = None, *, gone: Any = ()) -> Any:
+def then(
+    voters: tuple[int, ...], known: dict[int, QuorumMember], wish: VoterPolicy | None = None, *, gone: Any = ()
+) -> Any:
     found = step(voters, known, wish, gone=gone).voters
     return None if found is None else tuple(found)
 
@@ -81,13 +92,13 @@ def test_a_silent_voter_is_replaced_only_if_another_node_is_ready() -> None:
     assert then((1, 2, 3), members(1, 2, 3, 4, n3=silent)) == (1, 2)
     assert then((1, 2), members(1, 2, 3, 4, n3=silent)) == (1, 2, 4)
     assert then((1, 2, 3), members(1, 2, 3, 4, n3=silent | {"silent_s": 200.0})) is None
-    assert then((1, 2, 3), members(1, 2, 3, 4, n3=silent | {"silent_s": 200.0}), Wish(replace_s=100)) == (1, 2)
+    assert then((1, 2, 3), members(1, 2, 3, 4, n3=silent | {"silent_s": 200.0}), VoterPolicy(replace_s=100)) == (1, 2)
 
 
 def test_a_voter_whose_disk_was_replaced_is_replaced_soon() -> None:
     known = members(1, 2, 3, 4, n3={"silent_s": 11.0, "behind": None})
     assert then((1, 2, 3), known) is None
-    known[4] = known[4]._replace(endpoint=Endpoint("h", 3, "d4"))
+    known[4] = known[4]._replace(endpoint=VoterEndpoint("h", 3, "d4"))
     assert then((1, 2, 3), known) == (1, 2)
 
 
@@ -98,10 +109,10 @@ def test_of_five_voters_that_die_one_by_one_none_is_removed() -> None:
 
 
 def test_a_decommissioned_voter_is_removed_and_the_number_follows() -> None:
-    assert then((1, 2, 3), members(1, 2), Wish(may_shrink=True), gone={3}) == (1, 2)
-    assert then((1, 2), members(1, 2), Wish(may_shrink=True)) == (1,)
-    assert then((1, 2, 3, 4, 5), members(1, 2, 3, 4), Wish(may_shrink=True), gone={5}) == (1, 2, 3, 4)
-    assert then((1, 2, 3, 4), members(1, 2, 3, 4), Wish(may_shrink=True)) == (1, 2, 3)
+    assert then((1, 2, 3), members(1, 2), VoterPolicy(may_shrink=True), gone={3}) == (1, 2)
+    assert then((1, 2), members(1, 2), VoterPolicy(may_shrink=True)) == (1,)
+    assert then((1, 2, 3, 4, 5), members(1, 2, 3, 4), VoterPolicy(may_shrink=True), gone={5}) == (1, 2, 3, 4)
+    assert then((1, 2, 3, 4), members(1, 2, 3, 4), VoterPolicy(may_shrink=True)) == (1, 2, 3)
 
 
 def test_a_leader_that_is_to_leave_lets_another_one_lead() -> None:
@@ -111,10 +122,10 @@ def test_a_leader_that_is_to_leave_lets_another_one_lead() -> None:
 
 def test_a_person_chooses_the_number() -> None:
     five = members(1, 2, 3, 4, 5)
-    assert then((1, 2, 3, 4, 5), five, Wish(3)) == (1, 2, 3, 4)
-    assert then((1, 2, 3, 4), five, Wish(3)) == (1, 2, 3)
-    assert then((1, 2, 3), five, Wish(3)) is None
-    assert then((1, 2, 3), five, Wish(1)) == (1, 2)
+    assert then((1, 2, 3, 4, 5), five, VoterPolicy(3)) == (1, 2, 3, 4)
+    assert then((1, 2, 3, 4), five, VoterPolicy(3)) == (1, 2, 3)
+    assert then((1, 2, 3), five, VoterPolicy(3)) is None
+    assert then((1, 2, 3), five, VoterPolicy(1)) == (1, 2)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +142,7 @@ def test_the_best_members_are_chosen(unfit: dict[str, Any], chosen: int) -> None
 def test_a_voter_with_another_address_gets_a_new_record() -> None:
     moved = {"is_heard": False}
     known = members(1, 2, 3, n3=moved)
-    known[3] = known[3]._replace(endpoint=Endpoint("elsewhere", 3, "d3"))
+    known[3] = known[3]._replace(endpoint=VoterEndpoint("elsewhere", 3, "d3"))
     found = step((1, 2, 3), known)
     assert found.voters is not None
     assert found.voters[3].host == "elsewhere"
@@ -139,7 +150,7 @@ def test_a_voter_with_another_address_gets_a_new_record() -> None:
     assert step((1, 2, 3), known).voters is None, "a name and an address may be the same"
 
 
-def in_racks(racks: str) -> dict[int, Member]:
+def in_racks(racks: str) -> dict[int, QuorumMember]:
     return members(*range(1, len(racks) + 1), **{f"n{n}": {"rack": rack} for n, rack in enumerate(racks, 1)})
 
 
@@ -172,18 +183,18 @@ def test_five_voters_are_spread_without_becoming_seven() -> None:
 def test_no_vote_changes_its_rack_while_a_voter_does_not_answer() -> None:
     known = in_racks("aabc")
     known[3] = known[3]._replace(is_heard=False)
-    assert step((1, 2, 3), known) == Step({})
+    assert step((1, 2, 3), known) == VoterStep({})
 
 
 def test_of_too_many_voters_one_that_does_not_answer_leaves_first() -> None:
-    assert then((1, 2, 3), members(1, 2, 3, n2={"is_heard": False}), Wish(1)) == (1, 3)
+    assert then((1, 2, 3), members(1, 2, 3, n2={"is_heard": False}), VoterPolicy(1)) == (1, 3)
 
 
 def test_a_learner_that_does_not_become_ready_lets_the_next_one_try() -> None:
     known = members(1, 2, 3, 4, 5, n3={"silent_s": 400.0}, n4={"behind": None}, n5={"behind": None})
     slow, learners, tried = SlowLearners(), (), []
     for second in range(4 * int(LEARNING_S)):
-        learners = tuple(step((1, 2, 3), slow.marked(known, learners, READY, second), Wish(3)).learners)
+        learners = tuple(step((1, 2, 3), slow.marked(known, learners, READY, second), VoterPolicy(3)).learners)
         tried += [learners] if tried[-1:] != [learners] else []
     assert tried == [(4,), (5,), (4,), (5,)]
 

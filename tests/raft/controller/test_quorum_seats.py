@@ -4,15 +4,15 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
-from ottla.raft.controller.quorum_keeper import Step, Wish
-from ottla.raft.controller.quorum_seats import CALM_AFTER_S, CALM_LOOK_S, QuorumSeats
+from ottla.raft.controller.quorum_keeper import VoterPolicy, VoterStep
+from ottla.raft.controller.quorum_seats import CALM_AFTER_S, CALM_LOOK_S, VoterManager
 from ottla.raft.metadata.image import empty_image
 
 PASS_S = 0.25
 
 
 def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step_is_due() -> None:
-    seats, looks, step = QuorumSeats(SimpleNamespace(hand_over=lambda: None), Wish()), [], Step({})
+    seats, looks, step = VoterManager(SimpleNamespace(hand_over=lambda: None), VoterPolicy()), [], VoterStep({})
     seats._next = lambda image, sessions, levels, now: looks.append(now) or step
     image, now = empty_image(), 0.0
 
@@ -30,6 +30,6 @@ def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step
     image = replace(image, index=1)
     assert passes(PASS_S) == 1
     passes(10)
-    step = Step({}, hands_over=True)
+    step = VoterStep({}, hands_over=True)
     passes(CALM_LOOK_S)
     assert passes(10) == 10 / PASS_S

@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from ottla.raft.consensus.snapshot_keeper import Captured
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
-from ottla.raft.membership.copies import FILE, INTERVAL_S, ObserverCopies, read_copy
-from ottla.raft.membership.place import Place
+from ottla.raft.membership.copies import FILE, INTERVAL_S, ObserverSnapshots, read_copy
+from ottla.raft.membership.place import LogPosition
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 DIRECTORY = Path("/raft")
-VOTERS = VoterRecord(7, VoterSet({1: Endpoint("a", 7080, "d1")}))
+VOTERS = VoterRecord(7, VoterSet({1: VoterEndpoint("a", 7080, "d1")}))
 
 
 class Observer:
@@ -21,9 +21,9 @@ class Observer:
 
     def __init__(self, storage: CrashingStorage, index: int) -> None:
         self.storage = storage
-        self.place: Place | None = Place(EntryId(index, 3), VOTERS)
+        self.place: LogPosition | None = LogPosition(EntryId(index, 3), VOTERS)
         self.pauses: list[float] = []
-        self.copies = ObserverCopies(
+        self.copies = ObserverSnapshots(
             directory=DIRECTORY,
             storage=storage,
             cluster_id="c",
@@ -59,7 +59,7 @@ async def test_a_copy_has_the_newest_state_and_voters_and_is_not_repeated() -> N
     storage.fail("write", nth=1, error=errno.EIO)
     await observer.copies.save()  # nothing changed, so nothing is written
     storage.forgive()
-    observer.place = Place(EntryId(11, 3), VOTERS)
+    observer.place = LogPosition(EntryId(11, 3), VOTERS)
     await observer.copies.save()
     assert saved(storage) == b"state at 11"
 

@@ -13,17 +13,17 @@ from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
 from ottla.broker.kafka.connection import WRONG_DOOR
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
-from ottla.raft.consensus.voter_set import Endpoint, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
 from ottla.raft.membership import forming
-from ottla.raft.membership.forming import Formed, FormingRefused, form
-from ottla.raft.membership.forming_desk import PROOF_HEADER, FormingDesk
+from ottla.raft.membership.forming import BootstrapRefused, BootstrapResult, form
+from ottla.raft.membership.forming_desk import PROOF_HEADER, BootstrapHandler
 from ottla.raft.membership.forming_rules import (
     AdoptVoters,
-    Decision,
-    FormingAnswer,
-    Local,
+    BootstrapDecision,
+    BootstrapResponse,
+    LocalState,
     Observe,
     Refuse,
     Wait,
@@ -32,15 +32,15 @@ from ottla.raft.membership.forming_rules import (
     normalize_join,
 )
 from ottla.raft.membership.identity import (
-    DataDirectory,
-    Identity,
+    DirectoryIdentity,
     IdentityRefused,
+    LockedDirectory,
     Voter,
     cluster_id_of,
     open_directory,
 )
-from ottla.raft.membership.joining import JOIN_PATH, JoinDelayed, JoinDesk, JoinRefused
-from ottla.raft.peers.levels import KNOWN, Levels
+from ottla.raft.membership.joining import JOIN_PATH, JoinDelayed, JoinHandler, JoinRefused
+from ottla.raft.peers.levels import KNOWN, SupportedLevels
 
 from ..cluster import CrashingStorage, PowerCut, SeededChance
 
@@ -50,12 +50,12 @@ ALONE = VOTERS[:1]
 CLUSTER = cluster_id_of(VOTERS)
 
 
-def says(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> FormingAnswer:
-    return FormingAnswer(node_nonce=f"n{name}", directory_id=directory or f"d{name}", state="forming", join=join)
+def says(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> BootstrapResponse:
+    return BootstrapResponse(node_nonce=f"n{name}", directory_id=directory or f"d{name}", state="forming", join=join)
 
 
-def says_formed(name: str, voters: tuple[Voter, ...] = VOTERS, cluster_id: str | None = None) -> FormingAnswer:
-    return FormingAnswer(
+def says_formed(name: str, voters: tuple[Voter, ...] = VOTERS, cluster_id: str | None = None) -> BootstrapResponse:
+    return BootstrapResponse(
         node_nonce=f"n{name}",
         directory_id=f"d{name}",
         state="formed",
@@ -64,8 +64,8 @@ def says_formed(name: str, voters: tuple[Voter, ...] = VOTERS, cluster_id: str |
     )
 
 
-def local(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> Local:
-    return Local(f"n{name}", directory or f"d{name}", join)
+def local(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> LocalState:
+    return LocalState(f"n{name}", directory or f"d{name}", join)
 
 
 NOT_YET = tuple(f"{address} (not a cluster yet)" for address in JOIN)
@@ -88,14 +88,14 @@ OTHERS = (Voter(1, "a", 1, "dx"), *VOTERS[1:])
         (local("d"), {A: says_formed("a"), B: says_formed("b"), C: ""}, Observe(VOTERS)),
         (local("d", (A,)), {A: says_formed("a")}, Observe(VOTERS)),
         (local("d", ("a:1", "d:1")), {A: says_formed("a"), "d:1": says("d")}, Observe(VOTERS)),
-        (Local("nd", "dd", ("a:1", "d:1"), "d:1"), {A: says_formed("a")}, Observe(VOTERS)),
+        (LocalState("nd", "dd", ("a:1", "d:1"), "d:1"), {A: says_formed("a")}, Observe(VOTERS)),
         # The first node of a cluster that has grown has lost its disk.
         (local("a", directory="new"), {A: says("a", directory="new"), B: says_formed("b", ALONE)}, Observe(ALONE)),
         (local("d"), {A: says("a"), B: says("b"), C: says("c")}, Wait(NOT_YET)),
         (local("d", (A, B)), {A: says("a", (A, B)), B: says("b", (A, B))}, Wait(NOT_YET[:2])),
     ],
 )
-def test_decisions(me: Local, answers: dict[str, Any], decision: Decision) -> None:
+def test_decisions(me: LocalState, answers: dict[str, Any], decision: BootstrapDecision) -> None:
     assert decide_forming(me, answers) == decision
 
 
@@ -109,7 +109,7 @@ def test_decisions(me: Local, answers: dict[str, Any], decision: Decision) -> No
         (local("a", JOIN[:2]), {A: says("a", JOIN[:2]), B: says_formed("b")}, "OTTLA-JOIN-MISMATCH"),
     ],
 )
-def test_refusals(me: Local, answers: dict[str, Any], code: str) -> None:
+def test_refusals(me: LocalState, answers: dict[str, Any], code: str) -> None:
     decision = decide_forming(me, answers)
     assert isinstance(decision, Refuse)
     assert decision.code == code
@@ -129,11 +129,14 @@ def test_only_the_first_ever_writes_and_only_when_all_have_spoken(up: set[str], 
 
 @pytest.mark.parametrize(("newest", "level"), [((2, 2, 2), 2), ((2, 1, 2), 1), ((3, 2, 4), 2)])
 def test_a_cluster_begins_at_the_highest_level_that_all_know(newest: tuple[int, ...], level: int) -> None:
-    answers = {f"{name}:1": replace(says(name), levels=Levels(1, one)) for name, one in zip("abc", newest, strict=True)}
+    answers = {
+        f"{name}:1": replace(says(name), levels=SupportedLevels(1, one))
+        for name, one in zip("abc", newest, strict=True)
+    }
     assert decide_forming(local("a"), answers) == WriteVoters(VOTERS, 1, level)
 
 
-def formed_at(level: int, cluster_id: str = "") -> FormingAnswer:
+def formed_at(level: int, cluster_id: str = "") -> BootstrapResponse:
     return replace(says_formed("a"), founded_level=level, cluster_id=cluster_id or cluster_id_of(VOTERS, level))
 
 
@@ -185,11 +188,13 @@ def test_saving_is_all_or_nothing_at_every_cut() -> None:
         storage = CrashingStorage(seed=cut, holes=True)
         with open_directory(HOME, storage, SeededChance(1)) as directory:
             before = directory.identity
-        formed = Identity(directory_id=before.directory_id, state="formed", node_id=1, cluster_id="c", voters=VOTERS)
+        formed = DirectoryIdentity(
+            directory_id=before.directory_id, state="formed", node_id=1, cluster_id="c", voters=VOTERS
+        )
         storage.cut_power_at(cut)
         done = False
         with contextlib.suppress(PowerCut):
-            DataDirectory(HOME, storage, before).save(formed)
+            LockedDirectory(HOME, storage, before).save(formed)
             done = True
         with open_directory(HOME, storage.crash(cut), SeededChance(2)) as directory:
             assert directory.identity == formed if done else directory.identity in (before, formed)
@@ -229,7 +234,7 @@ class Starting:
         self.path = path
         self.secret = secret
         self.port = 0
-        self.desk: FormingDesk | None = None
+        self.desk: BootstrapHandler | None = None
         self.lines: list[str] = []
         self.given: int | str | None = None  # the node id for those that join, or the reason for a refusal
         self.asked: list[tuple[str, str]] = []
@@ -250,7 +255,7 @@ class Starting:
             return await self.desk.handle(request)
 
         app = web.Application()
-        joining = JoinDesk(self.secret)
+        joining = JoinHandler(self.secret)
         joining.assign = self.assign
         app.router.add_post("/internal/forming", relay)
         app.router.add_post(JOIN_PATH, joining.handle)
@@ -263,12 +268,12 @@ class Starting:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
-    async def form(self, join: list[str], session: ClientSession) -> Formed:
+    async def form(self, join: list[str], session: ClientSession) -> BootstrapResult:
         async def in_place(function: Callable[[], Any]) -> Any:
             return function()
 
-        with open_directory(self.path, SystemStorage(), SystemChance()) as directory:
-            self.desk = FormingDesk(directory, join, self.secret, SystemChance())
+        with open_directory(self.path, SystemStorage(), SystemRandomSource()) as directory:
+            self.desk = BootstrapHandler(directory, join, self.secret, SystemRandomSource())
             return await form(
                 self.desk,
                 host="127.0.0.1",
@@ -307,7 +312,7 @@ async def test_three_nodes_form_one_cluster_and_remember_it(tmp_path: Path, monk
         for node, one in zip(nodes, formed, strict=True):
             assert await node.form(list(reversed(join)), session) == one
             assert await node.form([], session) == one
-            with pytest.raises(FormingRefused, match="OTTLA-JOIN-MISMATCH"):
+            with pytest.raises(BootstrapRefused, match="OTTLA-JOIN-MISMATCH"):
                 await node.form(join[:2], session)
 
         wiped = Starting(tmp_path / "wiped", b"s")
@@ -320,7 +325,7 @@ async def test_three_nodes_form_one_cluster_and_remember_it(tmp_path: Path, monk
         assert (observer.node_id, observer.voter, observer.voters) == (7, None, formed[0].voters)
         assert await wiped.form(join[:1], session) == observer, "it is remembered"
         monkeypatch.setattr(forming, "MOVED_TRIES", 1)
-        with pytest.raises(FormingRefused, match="OTTLA-JOIN-MISMATCH"):
+        with pytest.raises(BootstrapRefused, match="OTTLA-JOIN-MISMATCH"):
             await wiped.form(["elsewhere:1"], session)
         await wiped.close()
 
@@ -333,7 +338,7 @@ async def test_a_moved_node_is_found_whose_vote_is_not_committed_yet(tmp_path: P
         await second.form([first.address], session)
         assert first.desk is not None
         assert second.desk is not None
-        in_the_log = VoterSet({2: Endpoint("127.0.0.1", 1, second.desk.local.directory_id)})
+        in_the_log = VoterSet({2: VoterEndpoint("127.0.0.1", 1, second.desk.local.directory_id)})
         found = await first.desk.locate(session, in_the_log, [second.address])
         assert found[2] == in_the_log[2]._replace(port=second.port)
 
@@ -376,7 +381,7 @@ async def test_a_node_whose_id_is_refused_stops(tmp_path: Path) -> None:
     async with starting(tmp_path, None, None) as (nodes, session):
         await nodes[0].form([nodes[0].address], session)
         nodes[0].given = "there are 1000 already"
-        with pytest.raises(FormingRefused, match=r"OTTLA-JOIN-REFUSED.*1000 already"):
+        with pytest.raises(BootstrapRefused, match=r"OTTLA-JOIN-REFUSED.*1000 already"):
             await nodes[1].form([nodes[0].address], session)
 
 
@@ -411,7 +416,7 @@ async def test_what_is_waited_for_is_reported_and_another_secret_does_not_join(t
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         for node in nodes:
-            with open_directory(node.path, SystemStorage(), SystemChance()) as directory:
+            with open_directory(node.path, SystemStorage(), SystemRandomSource()) as directory:
                 assert directory.identity.state == "forming"
 
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.membership.forming import _absence
-from ottla.raft.membership.forming_desk import FormingDesk
+from ottla.raft.membership.forming_desk import BootstrapHandler
 from ottla.raft.membership.identity import open_directory
 
 
@@ -24,8 +24,8 @@ from ottla.raft.membership.identity import open_directory
 def test_a_node_that_its_list_does_not_name_says_so_until_it_finds_itself(
     tmp_path: Path, host: str, port: int, found: bool, is_absent: bool
 ) -> None:
-    with open_directory(tmp_path, SystemStorage(), SystemChance()) as directory:
-        desk = FormingDesk(directory, ["a:7080", "b:7080"], None, SystemChance())
+    with open_directory(tmp_path, SystemStorage(), SystemRandomSource()) as directory:
+        desk = BootstrapHandler(directory, ["a:7080", "b:7080"], None, SystemRandomSource())
         desk.found_itself = found
         said = _absence(desk, host, port)
     assert (f"this node listens on {host}:{port}, which --join does not name" in said) is is_absent

@@ -8,23 +8,23 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
-from ottla.raft.membership.forming_rules import AdoptVoters, FormingAnswer, Observe, Refuse, decide_forming
-from ottla.raft.membership.generations import GenerationWatch, KnownQuorum, Recovered, follow
-from ottla.raft.membership.identity import DataDirectory, open_directory
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
+from ottla.raft.membership.forming_rules import AdoptVoters, BootstrapResponse, Observe, Refuse, decide_forming
+from ottla.raft.membership.generations import GenerationWatch, KnownQuorum, RecoveredQuorum, follow
+from ottla.raft.membership.identity import LockedDirectory, open_directory
 from ottla.raft.membership.known_voters import read_known_voters
 from ottla.raft.peers.generation import FIRST_GENERATION, Generation, why_strangers
-from ottla.raft.peers.handshake import Acceptance, HandshakeRefused, Introduction, PeerIdentity
+from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 
 from .test_forming import JOIN, VOTERS, A, B, local, says_formed
 
 ONE, OTHER_ONE, TWO = Generation(1, "aa"), Generation(1, "bb"), Generation(2, "cc")
 PATH = Path("/data")
-RECORD = VoterRecord(1_000_007, VoterSet({2: Endpoint("b", 1, "db")}))
+RECORD = VoterRecord(1_000_007, VoterSet({2: VoterEndpoint("b", 1, "db")}))
 
 
-def formed(name: str, generation: Generation, record: VoterRecord = RECORD) -> FormingAnswer:
+def formed(name: str, generation: Generation, record: VoterRecord = RECORD) -> BootstrapResponse:
     told = says_formed(name)
     return replace(
         told, generation=generation, newest_index=record.index, newest_voters=record.voters.encoded(), cluster_id="c"
@@ -40,7 +40,7 @@ def test_only_nodes_of_one_generation_accept_each_other(one: Generation, other: 
     chance = SeededChance()
     here = PeerIdentity(node_id=1, cluster_id=one.name_of("c"), directory_id="d")
     there = PeerIdentity(node_id=2, cluster_id=other.name_of("c"), directory_id="e")
-    introduction, acceptance = Introduction(here, "raft", b"s", chance), Acceptance(there, b"s", chance)
+    introduction, acceptance = ClientHandshake(here, "raft", b"s", chance), ServerHandshake(there, b"s", chance)
     if one == other:
         acceptance.proof(introduction.answer(acceptance.hello(introduction.hello())))
         return
@@ -78,7 +78,7 @@ def opened(storage: CrashingStorage) -> Any:
     return open_directory(PATH, storage, SeededChance(1))
 
 
-def in_cluster(directory: DataDirectory, generation: Generation = FIRST_GENERATION) -> DataDirectory:
+def in_cluster(directory: LockedDirectory, generation: Generation = FIRST_GENERATION) -> LockedDirectory:
     identity = replace(
         directory.identity, state="formed", node_id=1, cluster_id="c", voters=VOTERS, generation=generation
     )
@@ -100,10 +100,10 @@ def test_only_a_higher_generation_is_followed(mine: Generation, theirs: Generati
     with opened(CrashingStorage()) as directory:
         known = KnownQuorum(in_cluster(directory, mine), None)
         known.learn([formed("b", theirs)])
-        assert known.recovered == (Recovered(theirs, RECORD) if follows else None)
+        assert known.recovered == (RecoveredQuorum(theirs, RECORD) if follows else None)
         assert known.newest is None, "its voters are none of this node's generation"
         known.learn([replace(formed("b", Generation(7, "dd")), cluster_id="another")])
-        assert known.recovered == (Recovered(theirs, RECORD) if follows else None)
+        assert known.recovered == (RecoveredQuorum(theirs, RECORD) if follows else None)
         known.learn([formed("b", mine)])
         assert known.newest == RECORD
 
@@ -116,7 +116,7 @@ def test_a_directory_follows_wholly_or_not_at_all_wherever_the_power_is_cut() ->
         storage.cut_power_at(change)
         try:
             with opened(storage) as directory:
-                follow(directory, Recovered(ONE, RECORD))
+                follow(directory, RecoveredQuorum(ONE, RECORD))
             interrupted = False
         except PowerCut:
             interrupted = True
@@ -136,8 +136,8 @@ def test_a_directory_follows_wholly_or_not_at_all_wherever_the_power_is_cut() ->
 class Watched:
     """A watch whose answers come from ``others``."""
 
-    def __init__(self, directory: DataDirectory) -> None:
-        self.others: list[FormingAnswer] = []
+    def __init__(self, directory: LockedDirectory) -> None:
+        self.others: list[BootstrapResponse] = []
         self.told: list[list[str]] = []
         self.asked = asyncio.Event()
         self.followed: list[Generation] = []

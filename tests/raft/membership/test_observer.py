@@ -11,17 +11,24 @@ from aiohttp import ClientSession
 from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.pysyncobj_core import APPLYING_S
 from ottla.raft.consensus.snapshot import SnapshotId
 from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
-from ottla.raft.membership.committed_tail import TAIL_BYTES, TAIL_PATH, Diverged, TailAnswer, View, answer_tail
+from ottla.raft.membership.committed_tail import (
+    TAIL_BYTES,
+    TAIL_PATH,
+    Diverged,
+    LeaderAndTerm,
+    TailResponse,
+    answer_tail,
+)
 from ottla.raft.membership.observer import BEHIND_S, FIRST_ENTRY, MetadataObserver, _Patience
-from ottla.raft.membership.quorum import Outcome, QuorumUnavailable
+from ottla.raft.membership.quorum import ProposalStatus, QuorumUnavailable
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.http_proof import NONCE_HEADER, PROOF_HEADER, prove
 
@@ -30,7 +37,7 @@ from ..consensus.test_snapshot_transfer import propose, snapshot_taken
 from .test_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until
 
 EAGER = replace(FAST, compaction=CompactionSettings(entries=30, kept=10))
-VIEW = View(1, 3)
+VIEW = LeaderAndTerm(1, 3)
 
 
 class Watcher:
@@ -45,7 +52,7 @@ class Watcher:
             founders=VoterSet(endpoints(nodes)),
             session=session,
             clock=SystemClock(),
-            chance=SystemChance(),
+            chance=SystemRandomSource(),
             secret=secret,
             apply=self.apply,
             state=StateHooks(lambda: Captured(1, lambda: b""), self.restore),
@@ -89,7 +96,7 @@ async def test_an_observer_applies_what_is_committed_and_knows_who_leads(tmp_pat
             assert watcher.observer.leader_id == leader.id
             assert watcher.observer.term == leader.q.term
             assert watcher.observer.commit_index == last
-            assert (await watcher.observer.propose(b"x")).outcome is Outcome.FAILED
+            assert (await watcher.observer.propose(b"x")).outcome is ProposalStatus.FAILED
             with pytest.raises(QuorumUnavailable):
                 await watcher.observer.read_barrier()
 
@@ -98,7 +105,7 @@ async def test_it_finds_the_voters_when_all_that_it_knows_are_gone(tmp_path: Pat
     async with cluster(tmp_path) as nodes, ClientSession() as session:
         leader = await until(nodes, lambda: active(nodes))
         watcher = Watcher(nodes, session)
-        gone = VoterRecord(1, VoterSet({8: Endpoint("127.0.0.1", 1)}))
+        gone = VoterRecord(1, VoterSet({8: VoterEndpoint("127.0.0.1", 1)}))
 
         async def find() -> VoterRecord:
             return VoterRecord(2, VoterSet(endpoints(nodes)))
@@ -119,7 +126,7 @@ async def test_slow_commands_leave_turns_to_other_tasks(tmp_path: Path) -> None:
         watcher = Watcher([Node(1, tmp_path, b"s")], session)
         watcher.observer._clock = Clock()
         entries = tuple((b"\0%d" % index, index, 1) for index in range(2, 14))
-        taking = asyncio.create_task(watcher.observer._take(TailAnswer(13, VIEW, entries, None)))
+        taking = asyncio.create_task(watcher.observer._take(TailResponse(13, VIEW, entries, None)))
         seen = []
         while not taking.done():
             await asyncio.sleep(0)
@@ -191,7 +198,7 @@ async def test_a_voter_that_stood_for_a_term_nobody_heard_of_hides_no_leader(tmp
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
-            watcher.observer._view = View(0, leader.q.term + 1)  # from a candidate that then died
+            watcher.observer._view = LeaderAndTerm(0, leader.q.term + 1)  # from a candidate that then died
             found = asyncio.Event()
             watcher.observer.add_listener(lambda: watcher.observer.leader_id == leader.id and found.set())
             async with asyncio.timeout(WAIT_S):
@@ -319,8 +326,8 @@ def test_another_term_at_the_same_index_is_a_divergence() -> None:
 
 
 def test_answers_survive_the_wire() -> None:
-    answer = TailAnswer(7, VIEW, ((b"\x00a", 3, 1),), SnapshotId(2, 1, 5, 6))
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=TailAnswer) == answer
+    answer = TailResponse(7, VIEW, ((b"\x00a", 3, 1),), SnapshotId(2, 1, 5, 6))
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=TailResponse) == answer
 
 
 # The choice of another voter

@@ -13,15 +13,15 @@ import msgspec
 import pytest
 from aiohttp import ClientSession, WSMsgType, web
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus.codec import ResponseVote, encode
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
-from ottla.raft.consensus.transport import Endpoint, RaftTransport
+from ottla.raft.consensus.transport import RaftTransport, VoterEndpoint
 from ottla.raft.consensus.wal_format import MAX_COMMAND_BYTES
-from ottla.raft.membership.quorum import MetadataQuorum, Outcome, QuorumSettings, QuorumUnavailable
+from ottla.raft.membership.quorum import MetadataQuorum, ProposalStatus, QuorumSettings, QuorumUnavailable
 from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, introduce
 
 from ..cluster import CrashingStorage
@@ -91,7 +91,7 @@ class Node:
     def run_blocking(self, function: Callable[[], Any]) -> Any:
         return asyncio.get_running_loop().run_in_executor(self._executor, function)
 
-    async def start(self, voters: dict[int, Endpoint]) -> None:
+    async def start(self, voters: dict[int, VoterEndpoint]) -> None:
         self.applied.clear()
         self.quorum = MetadataQuorum(
             local=PeerIdentity(node_id=self.id, cluster_id="c", directory_id=f"d{self.id}"),
@@ -99,7 +99,7 @@ class Node:
             directory=self.directory,
             storage=self.storage,
             clock=SystemClock(),
-            chance=SystemChance(),
+            chance=SystemRandomSource(),
             secret=self.secret,
             apply=self.apply,
             state=StateHooks(self.capture, self.restore),
@@ -157,15 +157,15 @@ async def cluster(directory: Path, size: int = 3, secret: bytes | None = b"s") -
             await node.close()
 
 
-def endpoints(nodes: list[Node]) -> dict[int, Endpoint]:
-    return {node.id: Endpoint("127.0.0.1", node.port, f"d{node.id}") for node in nodes}
+def endpoints(nodes: list[Node]) -> dict[int, VoterEndpoint]:
+    return {node.id: VoterEndpoint("127.0.0.1", node.port, f"d{node.id}") for node in nodes}
 
 
 async def test_commits_survive_the_loss_of_the_leader_and_a_restart_from_the_log(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         outcomes = await asyncio.gather(*(leader.q.propose(b"%d" % i, WAIT_S) for i in range(50)))
-        assert [outcome.outcome for outcome in outcomes] == [Outcome.OK] * 50
+        assert [outcome.outcome for outcome in outcomes] == [ProposalStatus.OK] * 50
         assert [outcome.result for outcome in outcomes] == [b"%d:%d" % (outcomes[i].index or 0, i) for i in range(50)]
         for node in nodes:
             await node.q.wait_applied(outcomes[-1].index or 0, WAIT_S)
@@ -176,7 +176,7 @@ async def test_commits_survive_the_loss_of_the_leader_and_a_restart_from_the_log
         others = [node for node in nodes if node is not leader]
         second = await until(others, lambda: active(others))
         more = await second.q.propose(b"more", WAIT_S)
-        assert more.outcome is Outcome.OK
+        assert more.outcome is ProposalStatus.OK
         await until([leader], lambda: not leader.q.is_leader)
         assert (await leader.q.propose(b"lost", WAIT_S)).reason == "NOT_LEADER"
 
@@ -194,7 +194,7 @@ async def test_commits_survive_the_loss_of_the_leader_and_a_restart_from_the_log
 async def test_a_voter_alone_leads_at_once_and_remembers(tmp_path: Path) -> None:
     async with cluster(tmp_path, size=1, secret=None) as [node]:
         await until([node], lambda: node.q.is_active)
-        assert (await node.q.propose(b"a", WAIT_S)).outcome is Outcome.OK
+        assert (await node.q.propose(b"a", WAIT_S)).outcome is ProposalStatus.OK
         await node.stop()
         await node.start(endpoints([node]))
         await until([node], lambda: node.q.is_active)
@@ -247,11 +247,11 @@ async def test_a_large_command_travels_and_a_larger_one_fails(tmp_path: Path) ->
         leader = await until(nodes, lambda: active(nodes))
         large = bytes(MAX_COMMAND_BYTES)
         outcomes = await asyncio.gather(*(leader.q.propose(large, WAIT_S) for _ in range(4)))
-        assert {outcome.outcome for outcome in outcomes} == {Outcome.OK}
+        assert {outcome.outcome for outcome in outcomes} == {ProposalStatus.OK}
         for node in nodes:
             await node.q.wait_applied(outcomes[-1].index or 0, WAIT_S)
             assert node.applied == [large] * 4
-        assert (await leader.q.propose(large + b"x", WAIT_S)).outcome is Outcome.FAILED
+        assert (await leader.q.propose(large + b"x", WAIT_S)).outcome is ProposalStatus.FAILED
 
 
 async def test_an_outcome_nobody_waits_for_changes_nothing(tmp_path: Path) -> None:
@@ -260,9 +260,9 @@ async def test_an_outcome_nobody_waits_for_changes_nothing(tmp_path: Path) -> No
         abandoned = asyncio.create_task(leader.q.propose(b"abandoned", WAIT_S))
         await asyncio.sleep(0)
         abandoned.cancel()
-        assert (await leader.q.propose(b"late", 0)).outcome is Outcome.UNKNOWN
+        assert (await leader.q.propose(b"late", 0)).outcome is ProposalStatus.UNKNOWN
         assert (await leader.q.propose(b"raise", WAIT_S)).reason.startswith("APPLY_RAISED")
-        assert (await leader.q.propose(b"next", WAIT_S)).outcome is Outcome.OK
+        assert (await leader.q.propose(b"next", WAIT_S)).outcome is ProposalStatus.OK
         assert leader.applied == [b"abandoned", b"late", b"next"]
 
 
@@ -271,7 +271,7 @@ async def test_a_cut_off_leader_leaves_its_proposal_unknown(tmp_path: Path) -> N
         leader = await until(nodes, lambda: active(nodes))
         leader.q._transport.deliver = lambda node, message: False  # type: ignore[method-assign]
         outcome = await leader.q.propose(b"x", 0.05)
-        assert outcome.outcome is Outcome.UNKNOWN
+        assert outcome.outcome is ProposalStatus.UNKNOWN
         with pytest.raises((TimeoutError, QuorumUnavailable)):
             await leader.q.read_barrier(0.05)
         await until([leader], lambda: not leader.q.is_leader)  # a majority was silent: D12
@@ -286,10 +286,10 @@ async def test_a_failed_sync_stops_the_node_and_is_not_tried_again() -> None:
         await until([node], lambda: node.q.is_active)
         storage.fail("sync", error=errno.EIO)
         outcome = await node.q.propose(b"x", WAIT_S)
-        assert outcome.outcome is Outcome.UNKNOWN
+        assert outcome.outcome is ProposalStatus.UNKNOWN
         assert isinstance(await node.fatal, OSError)
         assert not node.q.is_leader
-        assert (await node.q.propose(b"y", WAIT_S)).outcome is Outcome.FAILED
+        assert (await node.q.propose(b"y", WAIT_S)).outcome is ProposalStatus.FAILED
     finally:
         await node.close()
 
@@ -302,8 +302,8 @@ async def test_a_full_disk_fails_the_proposal_and_nothing_else() -> None:
     try:
         await until([node], lambda: node.q.is_active)
         storage.fail("write", error=errno.ENOSPC)
-        assert await node.q.propose(b"x" * 1000, WAIT_S) == (Outcome.FAILED, None, None, "QUEUE_FULL")
-        assert (await node.q.propose(b"y", WAIT_S)).outcome is Outcome.OK
+        assert await node.q.propose(b"x" * 1000, WAIT_S) == (ProposalStatus.FAILED, None, None, "QUEUE_FULL")
+        assert (await node.q.propose(b"y", WAIT_S)).outcome is ProposalStatus.OK
         await node.stop()
         await node.start(endpoints([node]))
         await until([node], lambda: node.q.is_active)
@@ -351,13 +351,13 @@ async def test_junk_from_a_proved_peer_ends_its_connection_and_nothing_else(
         peer = next(node for node in nodes if node is not leader)
         identity = PeerIdentity(node_id=peer.id, cluster_id="c", directory_id=f"d{peer.id}")
         async with session.ws_connect(f"http://127.0.0.1:{leader.port}/internal/raft") as ws:
-            await introduce(ws, identity, "raft", b"s", SystemChance())
+            await introduce(ws, identity, "raft", b"s", SystemRandomSource())
             for frame in frames:
                 await ws.send_bytes(frame)
             async with asyncio.timeout(WAIT_S):
                 assert (await ws.receive()).type in (WSMsgType.CLOSE, WSMsgType.CLOSED)
         outcome = await leader.q.propose(b"x", WAIT_S)
-        assert outcome.outcome is Outcome.OK
+        assert outcome.outcome is ProposalStatus.OK
 
 
 async def test_a_voter_can_be_stopped_again(tmp_path: Path) -> None:
@@ -370,10 +370,10 @@ async def test_a_voter_can_be_stopped_again(tmp_path: Path) -> None:
 
 async def test_a_new_connection_of_a_peer_ends_its_old_one(tmp_path: Path) -> None:
     async with cluster(tmp_path, size=1) as [node], ClientSession() as session:
-        peers = {2: Endpoint("127.0.0.1", 1, "d2")}
+        peers = {2: VoterEndpoint("127.0.0.1", 1, "d2")}
         woken = asyncio.Event()
         transport = RaftTransport(
-            PeerIdentity(node_id=1, cluster_id="c", directory_id="d1"), peers, b"s", SystemChance(), woken.set
+            PeerIdentity(node_id=1, cluster_id="c", directory_id="d1"), peers, b"s", SystemRandomSource(), woken.set
         )
         transport.start(session)
         node.q._transport.handle = transport.handle  # type: ignore[method-assign]
@@ -381,7 +381,7 @@ async def test_a_new_connection_of_a_peer_ends_its_old_one(tmp_path: Path) -> No
         url = f"http://127.0.0.1:{node.port}/internal/raft"
         async with asyncio.timeout(WAIT_S), session.ws_connect(url) as old, session.ws_connect(url) as new:
             for ws, term in ((old, 1), (new, 2)):
-                await introduce(ws, identity, "raft", b"s", SystemChance())
+                await introduce(ws, identity, "raft", b"s", SystemRandomSource())
                 await ws.send_bytes(bytes(8) + encode(ResponseVote(term)))
                 await woken.wait()
                 woken.clear()
@@ -394,14 +394,14 @@ async def test_a_connected_peer_stays_reachable_when_a_snapshot_has_older_voters
     async with cluster(tmp_path, size=1) as [node], ClientSession() as session:
         woken = asyncio.Event()
         local = PeerIdentity(node_id=1, cluster_id="c", directory_id="d1")
-        voters = {2: Endpoint("127.0.0.1", 1, "d2"), 3: Endpoint("127.0.0.1", 1, "d3")}
-        transport = RaftTransport(local, voters, b"s", SystemChance(), woken.set)
+        voters = {2: VoterEndpoint("127.0.0.1", 1, "d2"), 3: VoterEndpoint("127.0.0.1", 1, "d3")}
+        transport = RaftTransport(local, voters, b"s", SystemRandomSource(), woken.set)
         transport.start(session)
         node.q._transport.handle = transport.handle  # type: ignore[method-assign]
         leader = PeerIdentity(node_id=2, cluster_id="c", directory_id="d2", host="127.0.0.1", port=1)
         async with asyncio.timeout(WAIT_S):
             async with session.ws_connect(f"http://127.0.0.1:{node.port}/internal/raft") as ws:
-                await introduce(ws, leader, "raft", b"s", SystemChance())
+                await introduce(ws, leader, "raft", b"s", SystemRandomSource())
                 await ws.send_bytes(bytes(8) + encode(ResponseVote(1)))
                 await woken.wait()
                 transport.follow({3: voters[3]})
@@ -445,7 +445,7 @@ async def test_a_sync_of_the_log_gets_in_between_the_pieces_of_a_snapshot(tmp_pa
             await node.q.propose(b"%d" % number, WAIT_S)
         await begun.wait()
         proposal = await node.q.propose(b"meanwhile", WAIT_S)
-        assert proposal.outcome is Outcome.OK
+        assert proposal.outcome is ProposalStatus.OK
         assert not list((tmp_path / "1" / "snapshots").glob("*.snapshot"))
         committed_meanwhile.set()
         async with asyncio.timeout(WAIT_S):
@@ -458,10 +458,10 @@ async def test_a_peer_that_came_while_it_was_dialed_is_not_waited_for(
     failure: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     local = PeerIdentity(node_id=1, cluster_id="c", directory_id="d1")
-    transport = RaftTransport(local, {2: Endpoint("b", 2)}, None, SystemChance(), lambda: None)
+    transport = RaftTransport(local, {2: VoterEndpoint("b", 2)}, None, SystemRandomSource(), lambda: None)
     pause, dialed, again = RaftTransport._pause, 0, asyncio.Event()
 
-    async def converse(node_id: int, peer: Endpoint, link: Any) -> bool:
+    async def converse(node_id: int, peer: VoterEndpoint, link: Any) -> bool:
         nonlocal dialed
         dialed += 1
         if dialed > 1:
@@ -475,7 +475,7 @@ async def test_a_peer_that_came_while_it_was_dialed_is_not_waited_for(
 
     monkeypatch.setattr(transport, "_converse", converse)
     monkeypatch.setattr(RaftTransport, "_pause", very_long)
-    dialing = asyncio.create_task(transport._dial(2, Endpoint("b", 2), transport._links[2]))
+    dialing = asyncio.create_task(transport._dial(2, VoterEndpoint("b", 2), transport._links[2]))
     async with asyncio.timeout(WAIT_S):
         await again.wait()
     dialing.cancel()

@@ -5,22 +5,22 @@ from typing import Any
 import pytest
 
 from ottla.raft.consensus.snapshot import SnapshotId
-from ottla.raft.consensus.voter_set import VOTERS, Endpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
-from ottla.raft.membership.committed_tail import TailAnswer, View
-from ottla.raft.membership.place import Place
+from ottla.raft.membership.committed_tail import LeaderAndTerm, TailResponse
+from ottla.raft.membership.place import LogPosition
 from ottla.raft.membership.removal import find_removal
 
-THREE = VoterSet({number: Endpoint("h", number) for number in (1, 2, 3)})
-HERE = Place(EntryId(5, 1), VoterRecord(0, THREE))
+THREE = VoterSet({number: VoterEndpoint("h", number) for number in (1, 2, 3)})
+HERE = LogPosition(EntryId(5, 1), VoterRecord(0, THREE))
 SNAPSHOT = SnapshotId(9, 1, 100, 0)
 
 
 class Asker:
-    def __init__(self, *answers: TailAnswer) -> None:
+    def __init__(self, *answers: TailResponse) -> None:
         self._answers = list(answers)
 
-    async def ask(self, url: str, after: EntryId, known: View) -> TailAnswer:
+    async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
         return self._answers.pop(0)
 
 
@@ -31,14 +31,17 @@ def record(index: int, voters: VoterSet) -> tuple[bytes, int, int]:
 @pytest.mark.parametrize(
     ("answer", "is_removed"),
     [
-        (TailAnswer(6, View(0, 2), (record(6, THREE.without(1)),), None), True),
-        (TailAnswer(6, View(0, 2), (record(6, THREE.without(2)),), None), False),
-        (TailAnswer(9, View(2, 2), (), SNAPSHOT), True),
-        (TailAnswer(9, View(0, 2), (), SNAPSHOT), False),  # without a leader, all voters may be looking for each other
+        (TailResponse(6, LeaderAndTerm(0, 2), (record(6, THREE.without(1)),), None), True),
+        (TailResponse(6, LeaderAndTerm(0, 2), (record(6, THREE.without(2)),), None), False),
+        (TailResponse(9, LeaderAndTerm(2, 2), (), SNAPSHOT), True),
+        (
+            TailResponse(9, LeaderAndTerm(0, 2), (), SNAPSHOT),
+            False,
+        ),  # without a leader, all voters may be looking for each other
     ],
 )
 async def test_a_voter_is_removed_by_a_record_or_behind_a_quorum_that_works(
-    answer: TailAnswer, is_removed: bool
+    answer: TailResponse, is_removed: bool
 ) -> None:
     asker: Any = Asker(answer)
-    assert (await find_removal(asker, [Endpoint("h", 2)], HERE, 1) is not None) == is_removed
+    assert (await find_removal(asker, [VoterEndpoint("h", 2)], HERE, 1) is not None) == is_removed

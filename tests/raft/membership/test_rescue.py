@@ -9,14 +9,14 @@ from msgspec.structs import replace
 from ottla.raft.consensus.recovery import note_seat, open_log, takes_part
 from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotStore, encode_snapshot, snapshot_meta
 from ottla.raft.consensus.snapshot_keeper import Captured
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
 from ottla.raft.consensus.wal_format import WalDamaged
 from ottla.raft.membership import rescue
 from ottla.raft.membership.copies import FILE
-from ottla.raft.membership.identity import DataDirectory, open_directory
+from ottla.raft.membership.identity import LockedDirectory, open_directory
 from ottla.raft.membership.known_voters import read_known_voters
-from ottla.raft.membership.rescue import INDEX_LEAP, TERM_LEAP, Overtaken
+from ottla.raft.membership.rescue import INDEX_LEAP, TERM_LEAP, GenerationSuperseded
 from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 from tests.simulation.planted.recovery import RECOVERY
@@ -24,7 +24,7 @@ from tests.simulation.planted.recovery import RECOVERY
 from .test_forming import VOTERS
 
 PATH = Path("/data")
-HERE = Endpoint("b", 1, "db")
+HERE = VoterEndpoint("b", 1, "db")
 REGULAR, NO_OP = b"\0", b"\1"
 
 
@@ -44,7 +44,7 @@ class Applied:
         return Captured(2, lambda: iter((b"from %d " % index, self.state)))
 
 
-def voter(directory: DataDirectory) -> bytes:
+def voter(directory: LockedDirectory) -> bytes:
     """Write a log with a snapshot, and return the state at its end."""
     storage, raft = directory.storage, PATH / "raft"
     store = SnapshotStore(raft / "snapshots", storage, "c")
@@ -59,11 +59,11 @@ def voter(directory: DataDirectory) -> bytes:
     return b"up to 4 5:x5 6:x6 7:x7 "
 
 
-def observer(directory: DataDirectory) -> bytes:
+def observer(directory: LockedDirectory) -> bytes:
     """Write a copy of the metadata beside a log from the time when the node was a voter. Returns the copy's state."""
     voter(directory)
     note_seat(PATH / "raft", directory.storage, takes_part=False)
-    meta = snapshot_meta(EntryId(7, 5), "c", 2, VoterRecord(3, VoterSet({1: Endpoint("a", 1)})))
+    meta = snapshot_meta(EntryId(7, 5), "c", 2, VoterRecord(3, VoterSet({1: VoterEndpoint("a", 1)})))
     file = directory.storage.open(PATH / "raft" / FILE, create=True)
     file.append(encode_snapshot(meta, b"copied "))
     file.sync()
@@ -71,12 +71,12 @@ def observer(directory: DataDirectory) -> bytes:
     return b"copied "
 
 
-def opened(storage: CrashingStorage) -> DataDirectory:
+def opened(storage: CrashingStorage) -> LockedDirectory:
     with open_directory(PATH, storage, SeededChance(1)) as directory:
         return directory
 
 
-def node(storage: CrashingStorage, fill: Callable[[DataDirectory], bytes]) -> bytes:
+def node(storage: CrashingStorage, fill: Callable[[LockedDirectory], bytes]) -> bytes:
     directory = opened(storage)
     directory.save(
         replace(directory.identity, directory_id="db", state="formed", node_id=2, cluster_id="c", voters=VOTERS)
@@ -100,7 +100,7 @@ def check_new_quorum(storage: CrashingStorage, state: bytes, generation: Generat
 
 
 @pytest.mark.parametrize("fill", [voter, observer])
-def test_a_recovery_is_done_or_not_done_wherever_the_power_is_cut(fill: Callable[[DataDirectory], bytes]) -> None:
+def test_a_recovery_is_done_or_not_done_wherever_the_power_is_cut(fill: Callable[[LockedDirectory], bytes]) -> None:
     for change in range(1, 300):
         storage = CrashingStorage(change)
         state = node(storage, fill)
@@ -132,7 +132,7 @@ def test_a_second_recovery_continues_from_the_first() -> None:
     storage = CrashingStorage()
     node(storage, voter)
     rescue.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
-    with pytest.raises(Overtaken):
+    with pytest.raises(GenerationSuperseded):
         rescue.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "bb")
     second = rescue.begin_generation(opened(storage), Generation(1, "aa"), HERE, Applied(), "bb")
     assert second.generation == Generation(2, "bb")

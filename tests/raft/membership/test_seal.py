@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ottla.raft.membership.identity import open_directory
-from ottla.raft.membership.seal import Seal
+from ottla.raft.membership.seal import DowngradeGuard
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 
 PATH = Path("/data")
@@ -28,7 +28,7 @@ async def seal_for(storage: CrashingStorage, level: int) -> int:
         async def pause(seconds: float) -> None:
             pauses.append(seconds)
 
-        seal = Seal(directory, run_blocking, pause)
+        seal = DowngradeGuard(directory, run_blocking, pause)
         seal.follow(level)
         running = asyncio.create_task(seal.run())
         waiting = asyncio.create_task(saved.wait())

@@ -4,16 +4,16 @@ import asyncio
 from typing import Any
 
 from ottla.log.environment.clock import SystemClock
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord, VoterSet
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
-from ottla.raft.membership.place import Place
-from ottla.raft.membership.seat import Seat
+from ottla.raft.membership.place import LogPosition
+from ottla.raft.membership.seat import QuorumRole
 
-VOTERS = VoterSet({1: Endpoint("h", 1)})
+VOTERS = VoterSet({1: VoterEndpoint("h", 1)})
 
 
 class Observer:
-    place = Place(EntryId(1, 0), VoterRecord(0, VOTERS))
+    place = LogPosition(EntryId(1, 0), VoterRecord(0, VOTERS))
     is_leader = False
 
     async def start(self) -> None:
@@ -23,14 +23,14 @@ class Observer:
         pass
 
 
-def seat_of(errors: list[BaseException]) -> Seat:
+def seat_of(errors: list[BaseException]) -> QuorumRole:
     def make_voter(applied: object) -> Any:
         raise RuntimeError("a bug")
 
     def make_observer(*_: object) -> Any:
         return Observer()
 
-    return Seat(
+    return QuorumRole(
         2,
         SystemClock(),
         votes=False,

@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from ottla.raft.membership.survey import (
     RECOVERY_PATH,
-    Begin,
-    NoAnswer,
-    RecoveryDesk,
+    BeginRecovery,
+    RecoveryHandler,
     RecoveryRefused,
     Survivor,
+    SurvivorUnreachable,
     ask_survivor,
     why_not_lost,
 )
@@ -58,18 +58,18 @@ def test_an_old_leader_does_not_hinder_a_second_recovery() -> None:
 
 
 async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
-    begun: list[Begin] = []
+    begun: list[BeginRecovery] = []
 
     async def look(challenge: str) -> Survivor:
         return replace(node(2), challenge=challenge)
 
-    async def begin(wish: Begin) -> Survivor:
+    async def begin(wish: BeginRecovery) -> Survivor:
         begun.append(wish)
         if wish.cluster_id != "c":
             raise RecoveryRefused("another cluster")
         return node(2)
 
-    desk, chance = RecoveryDesk(b"s", SeededChance(1)), SeededChance(2)
+    desk, chance = RecoveryHandler(b"s", SeededChance(1)), SeededChance(2)
     app = web.Application()
     app.router.add_post(RECOVERY_PATH, desk.handle)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
@@ -78,20 +78,20 @@ async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         url = f"http://127.0.0.1:{runner.addresses[0][1]}"
         async with ClientSession() as session:
-            with pytest.raises(NoAnswer, match="not in a cluster yet"):
+            with pytest.raises(SurvivorUnreachable, match="not in a cluster yet"):
                 await ask_survivor(session, url, b"s", chance)
             desk.look, desk.begin = look, begin
             for wrong in (None, b"other"):
-                with pytest.raises(NoAnswer, match="secret"):
-                    await ask_survivor(session, url, wrong, chance, Begin("", "c"))
+                with pytest.raises(SurvivorUnreachable, match="secret"):
+                    await ask_survivor(session, url, wrong, chance, BeginRecovery("", "c"))
             found = await ask_survivor(session, url, b"s", chance)
             with pytest.raises(RecoveryRefused, match="another cluster"):
-                await ask_survivor(session, url, b"s", chance, Begin(found.challenge, "d"))
+                await ask_survivor(session, url, b"s", chance, BeginRecovery(found.challenge, "d"))
             with pytest.raises(RecoveryRefused, match="since you looked"):
-                await ask_survivor(session, url, b"s", chance, Begin(found.challenge, "c"))
+                await ask_survivor(session, url, b"s", chance, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 1
             found = await ask_survivor(session, url, b"s", chance)
-            await ask_survivor(session, url, b"s", chance, Begin(found.challenge, "c"))
+            await ask_survivor(session, url, b"s", chance, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 2
             for body in (b"", b"{}", b"[1]", b"\xff", b'{"nonce": 1}'):
                 async with session.post(url + RECOVERY_PATH, data=body) as response:

@@ -40,8 +40,8 @@ from ottla.raft.metadata.image_codec import TOPICS_PER_PIECE, UnreadableImage, d
 from ottla.raft.metadata.levels import NEWEST
 from ottla.raft.metadata.replay import replay, replay_all
 from ottla.raft.metadata.results import (
+    CommandResult,
     Done,
-    Result,
     encode_result,
 )
 from ottla.raft.metadata.state_machine import MetadataStateMachine, decide
@@ -115,7 +115,7 @@ class History(Cluster):
         configs = {"min.insync.replicas": str(minimum)}
         self(CreateTopic("t", TOPIC, 2, replication_factor, None, configs, 3))
 
-    def __call__(self, body: Body, requester: Requester | None = None) -> Result:
+    def __call__(self, body: Body, requester: Requester | None = None) -> CommandResult:
         before = self.image
         self.commands.append(encode_command(Command(0, requester, body)))
         result = super().__call__(body, requester)

@@ -9,7 +9,7 @@ from ottla.log.model import BrokerId
 from ottla.raft.metadata.commands import AlterPartitionReassignments, CreateTopic, Reassignment, SetLevel
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_codec import decode_image, encode_image
-from ottla.raft.metadata.results import PartitionsChanged, Refused, Registered, Result, TopicCreation
+from ottla.raft.metadata.results import CommandResult, PartitionsChanged, Refused, Registered, TopicCreation
 
 from ..metadata_cluster import TOPIC, Cluster, code, topic_id
 from .test_histories import History, check_replay_from_scratch, check_second_machine
@@ -24,7 +24,7 @@ def two_machines() -> Cluster:
     return cluster
 
 
-def move(cluster: Cluster, *replicas: int) -> Result:
+def move(cluster: Cluster, *replicas: int) -> CommandResult:
     return cluster(AlterPartitionReassignments((Reassignment(TOPIC, 0, tuple(map(BrokerId, replicas))),)))
 
 
@@ -85,7 +85,7 @@ def test_machines_need_level_2_and_are_in_snapshots() -> None:
 class MachineHistory(History):
     """Brokers move to a machine and leave it at random. 3 and 4 are often together."""
 
-    def register(self, broker: int, **how: object) -> Result:  # type: ignore[override]
+    def register(self, broker: int, **how: object) -> CommandResult:  # type: ignore[override]
         if self.image.feature_level == 1:
             self(SetLevel(2))
         machine = {0: "", 1: f"own{broker}"}.get((self.index * 7 + broker) % 8, "shared" if broker > 2 else "")

@@ -20,7 +20,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.image import ANY_REPLICA, MetadataImage, Partition, empty_image
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.recovered_image import recovered_image
-from ottla.raft.metadata.results import NodeIdAssigned, ProducerIdBlock, Registered, Result, decode_result
+from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from tests.simulation.planted.recovery import RECOVERY
 
@@ -34,7 +34,7 @@ class Quorum:
     def __init__(self, image: MetadataImage) -> None:
         self.machine = MetadataStateMachine(image)
 
-    def do(self, body: object, requester: Requester | None = None) -> Result:
+    def do(self, body: object, requester: Requester | None = None) -> CommandResult:
         command = Command(0, requester, body)  # type: ignore[arg-type]
         return decode_result(self.machine.apply(self.machine.image.index + 1, 1, encode_command(command)))
 

@@ -13,8 +13,8 @@ import pytest
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.raft.metadata import broker_decisions, decision, state_machine, topic_decisions
 from ottla.raft.metadata.commands import ReplicasOffline
-from ottla.raft.metadata.decision import Context, Decision, moved_each, ordered_topics
-from ottla.raft.metadata.election import Step, taken_offline
+from ottla.raft.metadata.decision import Decision, DecisionContext, moved_each, ordered_topics
+from ottla.raft.metadata.election import ElectionResult, taken_offline
 from ottla.raft.metadata.events import Event, PartitionChanged
 from ottla.raft.metadata.image import MetadataImage, Partition, Rules
 from ottla.raft.metadata.image_codec import decode_image, encode_image
@@ -23,7 +23,7 @@ from ottla.raft.metadata.placement import Load, place
 from .test_histories import History
 
 Trait = Callable[[TopicIdPartition], Hashable]
-TraitStep = Callable[[Hashable, Partition, Rules], Step]
+TraitStep = Callable[[Hashable, Partition, Rules], ElectionResult]
 
 
 def load_of_all(image: MetadataImage) -> Load:
@@ -35,7 +35,7 @@ def load_of_all(image: MetadataImage) -> Load:
     return load
 
 
-def moved_of_all(context: Context, broker_id: BrokerId, trait: Trait, step: TraitStep) -> list[Event]:
+def moved_of_all(context: DecisionContext, broker_id: BrokerId, trait: Trait, step: TraitStep) -> list[Event]:
     events: list[Event] = []
     for topic in ordered_topics(context.image):
         for number, partition in enumerate(topic.partitions):
@@ -47,12 +47,12 @@ def moved_of_all(context: Context, broker_id: BrokerId, trait: Trait, step: Trai
     return events
 
 
-def offline_of_all(context: Context, body: ReplicasOffline) -> list[Event]:
+def offline_of_all(context: DecisionContext, body: ReplicasOffline) -> list[Event]:
     lost = set(body.partitions)
 
-    def step(named: Hashable, partition: Partition, rules: Rules) -> Step:
+    def step(named: Hashable, partition: Partition, rules: Rules) -> ElectionResult:
         if not named or body.broker_id in partition.offline:
-            return Step(partition, None)
+            return ElectionResult(partition, None)
         return taken_offline(partition, body.broker_id, context.image.brokers, rules)
 
     return moved_of_all(context, body.broker_id, lambda key: key in lost, step)
@@ -70,14 +70,14 @@ class Compared(History):
         return found
 
     def moved(
-        self, context: Context, broker_id: BrokerId, usual: Hashable, trait: Trait | None, step: TraitStep
+        self, context: DecisionContext, broker_id: BrokerId, usual: Hashable, trait: Trait | None, step: TraitStep
     ) -> list[Event]:
         found = moved_each(context, broker_id, usual, trait, step)
         assert found == moved_of_all(context, broker_id, trait or (lambda key: usual), step)
         self.compared += len(found)
         return found
 
-    def offline(self, context: Context, body: ReplicasOffline) -> Decision:
+    def offline(self, context: DecisionContext, body: ReplicasOffline) -> Decision:
         found = broker_decisions.replicas_offline(context, body)
         assert found.events == offline_of_all(context, body)
         return found

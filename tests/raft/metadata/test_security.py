@@ -16,10 +16,10 @@ from ottla.raft.metadata.image import MetadataImage, empty_image
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.results import (
     AclsDeleted,
+    CommandResult,
     Done,
     QuotasAltered,
     Refused,
-    Result,
     UsersAltered,
     decode_result,
     encode_result,
@@ -39,7 +39,7 @@ from ottla.raft.metadata.security.commands import (
     UserChange,
 )
 from ottla.raft.metadata.security.filters import AclFilter, applies_to, selected
-from ottla.raft.metadata.security.quotas import Entity, QuotaChange
+from ottla.raft.metadata.security.quotas import QuotaChange, QuotaEntity
 from ottla.raft.metadata.security.state import (
     HOST_MAX,
     PRINCIPAL_MAX,
@@ -74,7 +74,7 @@ class Machine:
     def image(self) -> MetadataImage:
         return self.machine.image
 
-    def __call__(self, body: Body, now_ms: int = 0) -> Result:
+    def __call__(self, body: Body, now_ms: int = 0) -> CommandResult:
         command = encode_command(Command(now_ms, None, body))
         return decode_result(self.machine.apply(self.image.index + 1, 1, command))
 
@@ -271,8 +271,13 @@ def test_no_credential_is_ever_printed(tmp_path: Path) -> None:
 @pytest.mark.parametrize("seed", range(30))
 def test_quotas_are_those_of_a_plain_dictionary_and_survive_a_snapshot(seed: int) -> None:
     rng = random.Random(seed)
-    machine, model = Machine(), dict[Entity, dict[str, float]]()
-    entities: list[Entity] = [(("user", "a"),), (("user", ""),), (("client-id", "c"), ("user", "a")), (("ip", "h"),)]
+    machine, model = Machine(), dict[QuotaEntity, dict[str, float]]()
+    entities: list[QuotaEntity] = [
+        (("user", "a"),),
+        (("user", ""),),
+        (("client-id", "c"), ("user", "a")),
+        (("ip", "h"),),
+    ]
     for _ in range(40):
         changes = []
         for entity in rng.sample(entities, rng.randrange(4)):

@@ -28,6 +28,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.image import RESULT_WINDOW, Partition
 from ottla.raft.metadata.results import (
+    CommandResult,
     Done,
     PartitionAltered,
     PartitionCreation,
@@ -35,7 +36,6 @@ from ottla.raft.metadata.results import (
     ProducerIdBlock,
     Refused,
     Registered,
-    Result,
     TopicCreation,
 )
 
@@ -479,7 +479,7 @@ def test_an_unclean_stop_with_a_damaged_partition_is_both(cluster: Cluster) -> N
 # Stories: moves, elections by order, drains
 
 
-def _move(cluster: Cluster, *target: int) -> Result:
+def _move(cluster: Cluster, *target: int) -> CommandResult:
     replicas = tuple(map(BrokerId, target)) or None
     return cluster(AlterPartitionReassignments((Reassignment(TOPIC, 0, replicas),)))
 

@@ -1,10 +1,10 @@
 """Two processes that run as one node are told from one that has restarted."""
 
-from ottla.raft.peers.copied_directories import TWIN_SILENT_S, Twins
+from ottla.raft.peers.copied_directories import TWIN_SILENT_S, DuplicateNodeDetector
 
 
 def refusals(*handshakes: tuple[str, float, float]) -> list[bool]:
-    twins = Twins()
+    twins = DuplicateNodeDetector()
     return [twins.has_twin(2, *handshake) for handshake in handshakes]
 
 
@@ -31,5 +31,5 @@ def test_a_handshake_that_ends_after_the_death_of_its_process_proves_nothing() -
 
 
 def test_other_nodes_are_no_twins() -> None:
-    twins = Twins()
+    twins = DuplicateNodeDetector()
     assert not any(twins.has_twin(1 + second % 2, f"run {second % 2}", second, second + 0.1) for second in range(6))

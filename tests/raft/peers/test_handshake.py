@@ -8,10 +8,10 @@ from hypothesis import given, strategies as st
 
 from ottla.raft.peers import handshake
 from ottla.raft.peers.handshake import (
-    Acceptance,
+    ClientHandshake,
     HandshakeRefused,
-    Introduction,
     PeerIdentity,
+    ServerHandshake,
     _decode,
     _Hello,
     accept,
@@ -19,7 +19,7 @@ from ottla.raft.peers.handshake import (
     refusal,
 )
 from ottla.raft.peers.http_proof import prove, proves
-from ottla.raft.peers.levels import Levels
+from ottla.raft.peers.levels import SupportedLevels
 from ottla.raft.peers.proved import when_proved
 from ottla.raft.peers.secrets import ClusterSecret
 
@@ -31,15 +31,15 @@ B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db", incarnation="1")
 CHANCE = SeededChance(1)
 
 
-def pair(secret_a: bytes | None = SECRET, secret_b: bytes | None = SECRET) -> tuple[Introduction, Acceptance]:
+def pair(secret_a: bytes | None = SECRET, secret_b: bytes | None = SECRET) -> tuple[ClientHandshake, ServerHandshake]:
     directories = {1: "da", 2: "db"}
     return (
-        Introduction(A, "raft", secret_a, CHANCE, expected=2, directories=directories),
-        Acceptance(B, secret_b, CHANCE, purpose="raft", directories=directories),
+        ClientHandshake(A, "raft", secret_a, CHANCE, expected=2, directories=directories),
+        ServerHandshake(B, secret_b, CHANCE, purpose="raft", directories=directories),
     )
 
 
-def converse(introduction: Introduction, acceptance: Acceptance) -> PeerIdentity:
+def converse(introduction: ClientHandshake, acceptance: ServerHandshake) -> PeerIdentity:
     return introduction.welcome(acceptance.proof(introduction.answer(acceptance.hello(introduction.hello()))))
 
 
@@ -68,22 +68,22 @@ def test_a_wrong_or_missing_secret_is_refused_and_named(one: bytes | None, other
 )
 def test_a_stranger_is_refused_and_named(identity: PeerIdentity, code: str) -> None:
     with pytest.raises(HandshakeRefused) as refused:
-        converse(Introduction(identity, "raft", SECRET, CHANCE), pair()[1])
+        converse(ClientHandshake(identity, "raft", SECRET, CHANCE), pair()[1])
     assert refused.value.code == code
 
 
 def test_the_disk_of_a_removed_node_is_accepted_where_it_learns_of_its_removal() -> None:
     removed = PeerIdentity(node_id=3, cluster_id="c", directory_id="dr")
-    acceptance = Acceptance(B, SECRET, CHANCE, directories={1: "da"}, retired={"dr"})
-    converse(Introduction(removed, "control", SECRET, CHANCE), acceptance)
+    acceptance = ServerHandshake(B, SECRET, CHANCE, directories={1: "da"}, retired={"dr"})
+    converse(ClientHandshake(removed, "control", SECRET, CHANCE), acceptance)
     assert acceptance.peer == removed
 
 
 def test_another_purpose_or_another_node_than_expected_is_refused() -> None:
     with pytest.raises(HandshakeRefused):
-        converse(Introduction(A, "replica", SECRET, CHANCE), pair()[1])
+        converse(ClientHandshake(A, "replica", SECRET, CHANCE), pair()[1])
     with pytest.raises(HandshakeRefused, match="node 2 answered at the address of node 3"):
-        converse(Introduction(A, "raft", SECRET, CHANCE, expected=3, directories={3: "dc"}), pair()[1])
+        converse(ClientHandshake(A, "raft", SECRET, CHANCE, expected=3, directories={3: "dc"}), pair()[1])
 
 
 def test_an_old_handshake_cannot_be_played_again_to_either_side() -> None:
@@ -109,7 +109,7 @@ def test_a_proof_cannot_be_reflected() -> None:
     with pytest.raises(HandshakeRefused) as refused:
         acceptance.proof(echo)
     assert refused.value.code == "OTTLA-WRONG-SECRET"
-    other = Acceptance(A, SECRET, CHANCE)  # the introducer's own node, which is used to make an answer
+    other = ServerHandshake(A, SECRET, CHANCE)  # the introducer's own node, which is used to make an answer
     with pytest.raises(HandshakeRefused):
         introduction.answer(other.hello(introduction.hello()))
 
@@ -150,7 +150,7 @@ def test_a_refusal_reaches_the_other_side_with_its_code() -> None:
 def test_a_node_of_the_first_release_says_nothing_about_levels() -> None:
     hello = msgspec.msgpack.decode(pair()[0].hello())
     assert hello.pop("levels") == [1, 3]
-    assert _decode(msgspec.msgpack.encode(hello), _Hello).levels == Levels(1, 1)
+    assert _decode(msgspec.msgpack.encode(hello), _Hello).levels == SupportedLevels(1, 1)
 
 
 @pytest.mark.parametrize("old", ["introducer", "acceptor"])
@@ -158,20 +158,22 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused_by_name(
     old: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node that has applied the level refuses the other one."""
-    introduction = Introduction(A, "raft", SECRET, CHANCE, cluster_level=2 if old == "acceptor" else 1)
-    acceptance = Acceptance(B, SECRET, CHANCE, cluster_level=2 if old == "introducer" else 1)
+    introduction = ClientHandshake(A, "raft", SECRET, CHANCE, cluster_level=2 if old == "acceptor" else 1)
+    acceptance = ServerHandshake(B, SECRET, CHANCE, cluster_level=2 if old == "introducer" else 1)
     assert converse(introduction, acceptance) == B
-    monkeypatch.setattr(handshake, "KNOWN", Levels())
+    monkeypatch.setattr(handshake, "KNOWN", SupportedLevels())
     if old == "introducer":
-        introduction = Introduction(A, "raft", SECRET, CHANCE)
+        introduction = ClientHandshake(A, "raft", SECRET, CHANCE)
     with pytest.raises(HandshakeRefused, match=f"node {1 if old == 'introducer' else 2} cannot take part") as refused:
         converse(introduction, acceptance)
     assert refused.value.code == "OTTLA-WRONG-LEVEL"
 
 
 def test_no_level_is_skipped_and_the_release_to_install_first_is_named() -> None:
-    assert Levels(2, 3).why_unfit(2) is None
-    assert "Install the release that knows levels 1 and 2 on all nodes first" in (Levels(2, 3).why_unfit(1) or "")
+    assert SupportedLevels(2, 3).why_unfit(2) is None
+    assert "Install the release that knows levels 1 and 2 on all nodes first" in (
+        SupportedLevels(2, 3).why_unfit(1) or ""
+    )
 
 
 async def _meet(secret_a: bytes | None, secret_b: bytes | None) -> list[object]:
@@ -225,10 +227,10 @@ async def test_a_silent_peer_is_refused_in_time() -> None:
 
 @pytest.mark.parametrize(("seen", "shown"), [(b"a" * 32, b"b" * 32), (b"", b"b" * 32), (b"a" * 32, b"")])
 def test_a_handshake_cannot_be_relayed_to_a_connection_with_another_certificate(seen: bytes, shown: bytes) -> None:
-    def pair_with(one: bytes, other: bytes) -> tuple[Introduction, Acceptance]:
+    def pair_with(one: bytes, other: bytes) -> tuple[ClientHandshake, ServerHandshake]:
         return (
-            Introduction(A, "raft", SECRET, CHANCE, certificate=one),
-            Acceptance(B, SECRET, CHANCE, certificate=other),
+            ClientHandshake(A, "raft", SECRET, CHANCE, certificate=one),
+            ServerHandshake(B, SECRET, CHANCE, certificate=other),
         )
 
     assert converse(*pair_with(seen, seen)) == B

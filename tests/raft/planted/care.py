@@ -5,9 +5,9 @@ from typing import Any
 from unittest import mock
 
 from ottla.broker.replication.damaged_replicas import DamagedReplicas
-from ottla.cli.backup.moment import Keeping
+from ottla.cli.backup.moment import RetentionHold
 from ottla.log.model import TopicPartition
-from ottla.raft.consensus.snapshot_keeper import SnapshotKeeper
+from ottla.raft.consensus.snapshot_keeper import SnapshotManager
 from ottla.raft.consensus.transport import RaftTransport
 from ottla.raft.membership import rescue
 from ottla.raft.metadata import broker_decisions, recovered_image, state_machine, topic_decisions
@@ -33,7 +33,7 @@ def _known_peer_keeps_address(transport: Any, peers: Any) -> None:
     _FOLLOW(transport, {node_id: transport._peers.get(node_id, peer) for node_id, peer in peers.items()})
 
 
-async def _leave_and_tidy(keeper: Any, *, leave: Any = SnapshotKeeper.leave, **how: Any) -> None:
+async def _leave_and_tidy(keeper: Any, *, leave: Any = SnapshotManager.leave, **how: Any) -> None:
     """Remove the log of a node that has become an observer, and with it the term and the vote."""
     await leave(keeper, **how)
     for name in ("wal", "snapshots"):
@@ -59,7 +59,9 @@ def _refused_like_any_command(context: Any, command: Any, *, decide: Any = state
 _LEVEL_OF = state_machine.level_of
 
 
-async def _records_first(keeping: Any, ms: int, first: Any, then: Any, *, choose: Any = Keeping._try_to_choose) -> Any:
+async def _records_first(
+    keeping: Any, ms: int, first: Any, then: Any, *, choose: Any = RetentionHold._try_to_choose
+) -> Any:
     """Ask for the ends of the topics before those of the groups' offsets."""
     return await choose(keeping, ms, then, first)
 
@@ -87,7 +89,7 @@ CARE = {
         put(RaftTransport, "follow", _known_peer_keeps_address), "A voter's new address replaces its old one"
     ),
     "observer_forgets_its_vote": _seats(
-        put(SnapshotKeeper, "leave", _leave_and_tidy), "A removed voter that returns has its old term and vote"
+        put(SnapshotManager, "leave", _leave_and_tidy), "A removed voter that returns has its old term and vote"
     ),
     "indexes_reused": _recovery(RECOVERY["indexes_reused"].plant, _ONCE.format("index or broker epoch")),
     "terms_reused": _recovery(put(rescue, "TERM_LEAP", 0), _ONCE.format("term")),
@@ -113,7 +115,7 @@ CARE = {
     ),
     "records_copied_before_offsets": Bug(
         live_through_restore,
-        put(Keeping, "_try_to_choose", _records_first),
+        put(RetentionHold, "_try_to_choose", _records_first),
         "No restored group has an offset beyond its restored records",
     ),
     "restored_batches_keep_epochs": Bug(

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from ottla.raft.controller import quorum_keeper, quorum_seats
 from ottla.raft.controller.member_levels import MemberLevels
-from ottla.raft.controller.quorum_keeper import Step, Wish
-from ottla.raft.controller.quorum_seats import QuorumSeats
-from ottla.raft.membership.seal import Seal
+from ottla.raft.controller.quorum_keeper import VoterPolicy, VoterStep
+from ottla.raft.controller.quorum_seats import VoterManager
+from ottla.raft.membership.seal import DowngradeGuard
 from ottla.raft.metadata import broker_decisions, state_machine
 from ottla.raft.metadata.commands import SetLevel
 from ottla.raft.peers.levels import KNOWN
@@ -19,22 +19,28 @@ from ..kept_voters import live_through_upgrade, live_with_keepers
 from .base import Bug
 
 
-def _dead_are_removed(voters: Any, leader: int, members: Any, gone: Any, wish: Wish, ready_behind: int) -> Step:
+def _dead_are_removed(
+    voters: Any, leader: int, members: Any, gone: Any, wish: VoterPolicy, ready_behind: int
+) -> VoterStep:
     """Take a dead voter out, whether a node can replace it or not."""
     step = quorum_keeper.next_step(voters, leader, members, gone, wish, ready_behind)
     dead = [node for node in voters if quorum_keeper._is_dead(members.get(node), members, wish)]
-    return Step(step.learners, voters.without(dead[0])) if dead and step.voters is None and len(voters) > 2 else step
+    return (
+        VoterStep(step.learners, voters.without(dead[0])) if dead and step.voters is None and len(voters) > 2 else step
+    )
 
 
-def _all_dead_leave_first(voters: Any, leader: int, members: Any, gone: Any, wish: Wish, ready_behind: int) -> Step:
+def _all_dead_leave_first(
+    voters: Any, leader: int, members: Any, gone: Any, wish: VoterPolicy, ready_behind: int
+) -> VoterStep:
     """Take each dead voter out before a learner is promoted, even if there is only one learner."""
     step = quorum_keeper.next_step(voters, leader, members, gone, wish, ready_behind)
     dead = [node for node in voters if quorum_keeper._is_dead(members.get(node), members, wish)]
     promotes = step.voters is not None and len(step.voters) > len(voters) > 2
-    return Step(step.learners, voters.without(dead[0])) if dead and promotes else step
+    return VoterStep(step.learners, voters.without(dead[0])) if dead and promotes else step
 
 
-def _dead_without_session(member: Any, members: Any, wish: Wish) -> bool:
+def _dead_without_session(member: Any, members: Any, wish: VoterPolicy) -> bool:
     """Take a voter for dead as soon as its session has ended."""
     return member is not None and member.silent_s > 0
 
@@ -45,7 +51,7 @@ def _retired_registers(context: Any, body: Any) -> Any:
     return broker_decisions.register(type(context)(image, context.index, context.requester, context.replicas), body)
 
 
-def _only_own_changes(seats: Any, *known: Any, plan: Any = QuorumSeats._next) -> Step:
+def _only_own_changes(seats: Any, *known: Any, plan: Any = VoterManager._next) -> VoterStep:
     """Make an even number of voters odd only if this controller remembers the step before."""
     step = plan(seats, *known)
     quorum = seats._quorum
@@ -53,10 +59,10 @@ def _only_own_changes(seats: Any, *known: Any, plan: Any = QuorumSeats._next) ->
         return step
     if len(quorum.voters) % 2:
         seats.began_in_term = quorum.term
-    return step if getattr(seats, "began_in_term", None) == quorum.term else Step(step.learners)
+    return step if getattr(seats, "began_in_term", None) == quorum.term else VoterStep(step.learners)
 
 
-def _wish_of_last_time(seats: Any, image: Any, *, read: Any = QuorumSeats._wish) -> Wish:
+def _wish_of_last_time(seats: Any, image: Any, *, read: Any = VoterManager._wish) -> VoterPolicy:
     """Keep the number of voters that an operator has set in memory, and never read it again."""
     wish = read(seats, image)
     seats.number = getattr(seats, "number", None) or wish.voters
@@ -101,16 +107,20 @@ KEEPER = {
         "A node that an operator has removed does not come back by itself",
     ),
     "half_done_change_stays": _keeping(
-        put(QuorumSeats, "_next", _only_own_changes), "A new leader ends a change that the old one left half done"
+        put(VoterManager, "_next", _only_own_changes), "A new leader ends a change that the old one left half done"
     ),
     "keepers_disagree": _keeping(
-        put(QuorumSeats, "_wish", _wish_of_last_time), "All controllers follow the newest wish, so none undoes a step"
+        put(VoterManager, "_wish", _wish_of_last_time), "All controllers follow the newest wish, so none undoes a step"
     ),
     "voters_change_before_all_seals": _upgrading(
         put(MemberLevels, "all_sealed", _most_are_sealed), "No record of the voters exists until all members are sealed"
     ),
     "seal_told_before_written": _upgrading(
-        put(Seal, "level", property(lambda seal: getattr(seal, "_wanted", seal._directory.identity.format_version))),
+        put(
+            DowngradeGuard,
+            "level",
+            property(lambda seal: getattr(seal, "_wanted", seal._directory.identity.format_version)),
+        ),
         "A member counts as sealed only when its disk says so",
     ),
     "level_rises_past_silent_member": _upgrading(

@@ -5,14 +5,14 @@ from collections.abc import Iterable
 from typing import Any
 
 from ottla.broker.api.groups import GroupsApi
-from ottla.broker.coordinator.hosted import Pending, _tell
+from ottla.broker.coordinator.hosted import DeferredResponses, _tell
 from ottla.broker.group import consumer_group, reconcile
 from ottla.broker.group.classic import ClassicProtocol
-from ottla.broker.group.hosted import HostedShard
-from ottla.broker.group.shard import Shard
-from ottla.client.consume.unfinished_records import InHand
-from ottla.client.group.commits import Commits, Place
-from ottla.client.group.consumer_member import GroupMember
+from ottla.broker.group.hosted import GroupCoordinatorContext
+from ottla.broker.group.shard import GroupCoordinatorShard
+from ottla.client.consume.unfinished_records import UnfinishedRecords
+from ottla.client.group.commits import Commits, OffsetAndMetadata
+from ottla.client.group.consumer_member import MemberStateMachine
 from ottla.client.group.partitions import GroupPartitions
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -24,12 +24,12 @@ def _nothing(*_: Any, **__: Any) -> None:
     return None
 
 
-def _tells_at_once(shard: HostedShard, replies: list[Any]) -> None:
+def _tells_at_once(shard: GroupCoordinatorContext, replies: list[Any]) -> None:
     for future, response in replies:
         _tell(future, response)
 
 
-def _tells_all_the_same(pending: Pending, replica: Any, error: ErrorCode) -> None:
+def _tells_all_the_same(pending: DeferredResponses, replica: Any, error: ErrorCode) -> None:
     for future, response, _ in pending._take():
         _tell(future, response)
 
@@ -58,7 +58,7 @@ def _admits_the_fenced(
 
 
 async def _loads_what_is_known_to_be_committed(
-    shard: HostedShard, run_blocking: Any, *, load: Any = HostedShard.load
+    shard: GroupCoordinatorContext, run_blocking: Any, *, load: Any = GroupCoordinatorContext.load
 ) -> bool:
     class _Log:
         def __init__(self, log: Any, end: int) -> None:
@@ -85,14 +85,18 @@ async def _loads_what_is_known_to_be_committed(
         shard.replica = replica
 
 
-def _answers_before_it_is_loaded(shard: HostedShard, *arguments: Any, init: Any = HostedShard.__init__) -> None:
+def _answers_before_it_is_loaded(
+    shard: GroupCoordinatorContext, *arguments: Any, init: Any = GroupCoordinatorContext.__init__
+) -> None:
     init(shard, *arguments)
     shard.loaded = True
 
 
-def _finished_is_fetched(parts: GroupPartitions, keys: Iterable[TopicPartition]) -> dict[TopicPartition, Place]:
+def _finished_is_fetched(
+    parts: GroupPartitions, keys: Iterable[TopicPartition]
+) -> dict[TopicPartition, OffsetAndMetadata]:
     return {
-        key: Place(found.position, None, found.target.topic_id)
+        key: OffsetAndMetadata(found.position, None, found.target.topic_id)
         for key in keys
         if (found := parts.fetcher.partitions.get(key)) is not None
         and found.position is not None
@@ -122,11 +126,11 @@ async def _commits_when_it_is_back(parts: GroupPartitions, keys: Any, *, lose: A
     parts.late = asyncio.create_task(commit())  # type: ignore[attr-defined]
 
 
-async def _waits_for_no_handler(hand: InHand, keys: Any, timeout_s: float) -> None:
+async def _waits_for_no_handler(hand: UnfinishedRecords, keys: Any, timeout_s: float) -> None:
     return None
 
 
-def _fenced_keeps_all(member: GroupMember, *, fence: Any = GroupMember.fence) -> None:
+def _fenced_keeps_all(member: MemberStateMachine, *, fence: Any = MemberStateMachine.fence) -> None:
     fence(member)
     member._lost = False
     member.due_s = 0.0
@@ -134,17 +138,17 @@ def _fenced_keeps_all(member: GroupMember, *, fence: Any = GroupMember.fence) ->
 
 GROUPS = {
     "offset_commit_no_generation": Bug(
-        put(Shard, "_check_commit", _nothing),
+        put(GroupCoordinatorShard, "_check_commit", _nothing),
         "A commit of an older generation or epoch, or of a non-member, is refused",
         "Kafka GroupCoordinator",
     ),
     "commit_acked_early": Bug(
-        put(HostedShard, "_reply", _tells_at_once),
+        put(GroupCoordinatorContext, "_reply", _tells_at_once),
         "A coordinator answers after its records are committed",
         "Kafka CoordinatorRuntime",
     ),
     "deposed_coordinator_acks": Bug(
-        put(Pending, "lost", _tells_all_the_same),
+        put(DeferredResponses, "lost", _tells_all_the_same),
         "A deposed coordinator acknowledges nothing",
         "Kafka CoordinatorRuntime",
     ),
@@ -154,17 +158,17 @@ GROUPS = {
         "decision 0012",
     ),
     "coordinator_loads_too_little": Bug(
-        put(HostedShard, "load", _loads_what_is_known_to_be_committed),
+        put(GroupCoordinatorContext, "load", _loads_what_is_known_to_be_committed),
         "A new coordinator reads its log to the end, not only to the high watermark it knows",
         "Kafka CoordinatorLoader",
     ),
     "coordinator_answers_unloaded": Bug(
-        put(HostedShard, "__init__", _answers_before_it_is_loaded),
+        put(GroupCoordinatorContext, "__init__", _answers_before_it_is_loaded),
         "A coordinator answers only after it has read its log",
         "Kafka CoordinatorRuntime",
     ),
     "sessions_end_with_their_coordinator": Bug(
-        put(Shard, "loaded", _nothing),
+        put(GroupCoordinatorShard, "loaded", _nothing),
         "A silent member is removed, also after a change of coordinator",
         "Kafka GroupMetadataManager",
     ),
@@ -203,12 +207,12 @@ GROUPS = {
         "KIP-447",
     ),
     "revokes_under_the_handler": Bug(
-        put(InHand, "free_of", _waits_for_no_handler),
+        put(UnfinishedRecords, "free_of", _waits_for_no_handler),
         "A partition is released after the handler has finished its records",
         "KIP-848",
     ),
     "fenced_member_keeps_all": Bug(
-        put(GroupMember, "fence", _fenced_keeps_all),
+        put(MemberStateMachine, "fence", _fenced_keeps_all),
         "A removed member gives up its partitions before it joins again",
         "KIP-848",
     ),

@@ -4,11 +4,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.raft.controller.sessions import Sessions
+from ottla.raft.controller.sessions import BrokerSessions
 from ottla.raft.metadata import broker_decisions, election, partition_decisions
 from ottla.raft.metadata.commands import UnfenceBroker
 from ottla.raft.metadata.decision import Decision
-from ottla.raft.metadata.election import Step
+from ottla.raft.metadata.election import ElectionResult
 from ottla.raft.metadata.events import PartitionChanged
 
 from .base import Bug, put, put_at
@@ -41,7 +41,7 @@ def _as_if_clean(image: Any, old: Any, body: Any, brokers: Any) -> Any:
 _SETTLE = election.settle
 
 
-def _no_elr(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> Step:
+def _no_elr(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> ElectionResult:
     return _SETTLE(old, isr, (), brokers, rules, **how)
 
 
@@ -53,9 +53,9 @@ def _choose_anybody(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, c
     return election._Choice(active[0], "isr") if active else choice
 
 
-def _same_leader_epoch(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> Step:
+def _same_leader_epoch(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> ElectionResult:
     step = _SETTLE(old, isr, elr, brokers, rules, **how)
-    return Step(replace(step.state, leader_epoch=max(old.leader_epoch, 0)), step.elected_from)
+    return ElectionResult(replace(step.state, leader_epoch=max(old.leader_epoch, 0)), step.elected_from)
 
 
 def _resumes(context: Any, body: Any, *, register: Any = broker_decisions.register) -> Decision:
@@ -63,7 +63,9 @@ def _resumes(context: Any, body: Any, *, register: Any = broker_decisions.regist
     return Decision([event for event in events if not isinstance(event, PartitionChanged)], result)
 
 
-def _unfenced_at_once(sessions: Sessions, broker: Any, now: float, *, verdict: Any = Sessions.verdict) -> Any:
+def _unfenced_at_once(
+    sessions: BrokerSessions, broker: Any, now: float, *, verdict: Any = BrokerSessions.verdict
+) -> Any:
     session = sessions._sessions.get(broker.broker_id)
     if session is None or session.applied_index is None or session.broker_epoch != broker.broker_epoch:
         return verdict(sessions, broker, now)
@@ -113,7 +115,7 @@ MEMBERSHIP = {
         "KIP-841, KIP-903",
     ),
     "unfenced_too_early": Bug(
-        put(Sessions, "verdict", _unfenced_at_once),
+        put(BrokerSessions, "verdict", _unfenced_at_once),
         "A broker is unfenced only after it has applied its own fencing",
         "KIP-631",
     ),

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.broker.lifecycle.assembly import Parts
+from ottla.broker.lifecycle.assembly import Components
 from ottla.raft.consensus.barrier import BarrierTransport
 from ottla.raft.consensus.engine import SafeSyncObj
 from ottla.raft.consensus.wal import WriteAheadLog
@@ -57,7 +57,7 @@ def _keeps_old_image(machine: MetadataStateMachine, image: Any, *, restore: Any 
     restore(machine, replace(machine.image, index=image.index) if machine.image.index else image)
 
 
-def _restored_without_roles(parts: Parts, data: bytes) -> Any:
+def _restored_without_roles(parts: Components, data: bytes) -> Any:
     image = decode_image(data)
     return lambda: parts.machine.restore(image)
 
@@ -104,7 +104,7 @@ METADATA = {
         "Raft paper, 7",
     ),
     "roles_missed_in_snapshot": Bug(
-        put(Parts, "_read_state", _restored_without_roles),
+        put(Components, "_read_state", _restored_without_roles),
         "Replicas take their roles from snapshots as from commands",
         "KIP-630",
     ),

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ottla.raft.metadata import election, reassignment
-from ottla.raft.metadata.election import Step
+from ottla.raft.metadata.election import ElectionResult
 from ottla.raft.metadata.image import Broker, Partition
 
 from .base import Bug, put, put_at, together
@@ -17,24 +17,24 @@ def _over_at_once(partition: Partition, isr: Any, rules: Any) -> bool:
     return partition.reassigning and any(member in partition.target for member in partition.replicas)
 
 
-def _in_sync_when_added(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> Step:
+def _in_sync_when_added(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, **how: Any) -> ElectionResult:
     live = [member for member in old.adding if brokers[member].active]
     return _SETTLE(old, [*isr, *live], elr, brokers, rules, **how)
 
 
-def _leader_stays(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, before: Any = None) -> Step:
+def _leader_stays(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, before: Any = None) -> ElectionResult:
     was = before or old
     step = _SETTLE(old, isr, elr, brokers, rules, before=before)
     if was.leader is None or was.leader in step.state.replicas or step.state == was:
         return step
     kept = replace(step.state, leader=was.leader, leader_epoch=was.leader_epoch)
-    return Step(kept, None)
+    return ElectionResult(kept, None)
 
 
-def _epoch_goes_on(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, before: Any = None) -> Step:
+def _epoch_goes_on(old: Any, isr: Any, elr: Any, brokers: Any, rules: Any, *, before: Any = None) -> ElectionResult:
     was = before or old
     step = _SETTLE(old, isr, elr, brokers, rules, before=before)
-    return Step(replace(step.state, leader_epoch=was.leader_epoch + (step.state.leader != was.leader)), None)
+    return ElectionResult(replace(step.state, leader_epoch=was.leader_epoch + (step.state.leader != was.leader)), None)
 
 
 def _settled_by(replacement: Any) -> Any:

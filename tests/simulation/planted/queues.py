@@ -5,12 +5,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.broker.control.queue_messages import JobRange, Kept
-from ottla.broker.http.dead_letters import DeadLetters
+from ottla.broker.control.queue_messages import StateBatch, StoredState
+from ottla.broker.http.dead_letters import DeadLetterWriter
 from ottla.broker.queue import keeper_shard, queues
-from ottla.broker.queue.job import Job, Settled, Stage
-from ottla.broker.queue.jobs import Jobs
-from ottla.broker.queue.keeper import HostedStates
+from ottla.broker.queue.job import AcknowledgeType, InFlightRecord, RecordState
+from ottla.broker.queue.jobs import InFlightRecords
+from ottla.broker.queue.keeper import ShareCoordinatorContext
 
 from .base import Bug, put, put_at, together
 
@@ -32,7 +32,9 @@ def _writes_of_any_time(asked: Any, state: Any, now_ms: int, *, write: Any = kee
 
 
 def _restores(change: Any) -> Any:
-    def restore(jobs: Jobs, offset: Any, stored: JobRange, *now: Any, real: Any = Jobs._restore_one) -> None:
+    def restore(
+        jobs: InFlightRecords, offset: Any, stored: StateBatch, *now: Any, real: Any = InFlightRecords._restore_one
+    ) -> None:
         changed = change(stored)
         if changed is None:
             jobs._finished.add(offset, offset, is_dead=True)
@@ -42,45 +44,58 @@ def _restores(change: Any) -> Any:
     return restore
 
 
-def _asks_no_number(jobs: Jobs, *rest: Any, taking: Any = None, real: Any = Jobs.settle, **named: Any) -> bool:
+def _asks_no_number(
+    jobs: InFlightRecords, *rest: Any, taking: Any = None, real: Any = InFlightRecords.settle, **named: Any
+) -> bool:
     return real(jobs, *rest, **named)
 
 
-def _counts_what_was_given_back(jobs: Jobs, offset: Any, how: Settled, *rest: Any, **named: Any) -> bool:
-    return _settle(jobs, offset, Settled.RETRY if how is Settled.GIVE_BACK else how, *rest, **named)
+def _counts_what_was_given_back(
+    jobs: InFlightRecords, offset: Any, how: AcknowledgeType, *rest: Any, **named: Any
+) -> bool:
+    return _settle(jobs, offset, AcknowledgeType.RETRY if how is AcknowledgeType.GIVE_BACK else how, *rest, **named)
 
 
-def _uses_a_number_again(jobs: Jobs, offset: Any, how: Settled, *rest: Any, **named: Any) -> bool:
+def _uses_a_number_again(jobs: InFlightRecords, offset: Any, how: AcknowledgeType, *rest: Any, **named: Any) -> bool:
     job = jobs._job(offset)
     accepted = _settle(jobs, offset, how, *rest, **named)
-    if accepted and job is not None and how is Settled.GIVE_BACK:
+    if accepted and job is not None and how is AcknowledgeType.GIVE_BACK:
         job.taking, job.uncounted = job.taking - 1, job.uncounted - 1
     return accepted
 
 
-def _revives_by_renewing(jobs: Jobs, offset: Any, how: Settled, now_s: float, *rest: Any, **named: Any) -> bool:
+def _revives_by_renewing(
+    jobs: InFlightRecords, offset: Any, how: AcknowledgeType, now_s: float, *rest: Any, **named: Any
+) -> bool:
     job = jobs._job(offset)
-    if how is Settled.RENEW and job is not None and job.stage is Stage.HELD and named["taking"] is not None:
+    if (
+        how is AcknowledgeType.RENEW
+        and job is not None
+        and job.stage is RecordState.HELD
+        and named["taking"] is not None
+    ):
         jobs._lock(offset, job, now_s)
         job.taking = named["taking"]
         return True
     return _settle(jobs, offset, how, now_s, *rest, **named)
 
 
-_settle = Jobs.settle
+_settle = InFlightRecords.settle
 
 
-def _ends_locks_of_finished_jobs(jobs: Jobs, now_s: float, now_ms: int, *, expire: Any = Jobs.expire) -> None:
+def _ends_locks_of_finished_jobs(
+    jobs: InFlightRecords, now_s: float, now_ms: int, *, expire: Any = InFlightRecords.expire
+) -> None:
     due = [offset for until_s, _, offsets in jobs._locks if until_s <= now_s for offset in offsets]
     expire(jobs, now_s, now_ms)
     for offset in due:
-        if offset >= jobs.start and jobs._finished.state_of(offset) is Kept.DONE:
+        if offset >= jobs.start and jobs._finished.state_of(offset) is StoredState.DONE:
             jobs._finished.remove(offset)
-            jobs._jobs[offset] = Job(taking=1)
+            jobs._jobs[offset] = InFlightRecord(taking=1)
             heappush(jobs._available, offset)
 
 
-def _skips_what_is_held(jobs: Jobs) -> None:
+def _skips_what_is_held(jobs: InFlightRecords) -> None:
     is_new = {jobs.new.next.start} if jobs.new else set()
     while jobs.start < jobs.end and jobs.start not in jobs._available and jobs.start not in is_new:
         jobs.start += 1  # type: ignore[assignment]
@@ -91,7 +106,7 @@ async def _gives_up(letters: Any, served: Any, offset: Any, job: Any, topic: str
     """Write no letter, as after the last of a few failures."""
 
 
-def _deletes_too_much(hosted: HostedStates) -> None:
+def _deletes_too_much(hosted: ShareCoordinatorContext) -> None:
     if hosted.leads and hosted.loaded:
         hosted.replica.delete_below(hosted.replica.high_watermark)
 
@@ -101,12 +116,12 @@ QUEUES: dict[str, Bug] = {
         put(queues, "committed", _is_committed_at_once), "A job leaves only when its taking is committed", "NATS #6566"
     ),
     "locks_end_with_leader": Bug(
-        put(Jobs, "_restore_one", _restores(lambda stored: replace(stored, held=False))),
+        put(InFlightRecords, "_restore_one", _restores(lambda stored: replace(stored, held=False))),
         "After a change of leaders a held job stays held",
         "KIP-932",
     ),
     "takings_forgotten": Bug(
-        put(Jobs, "_restore_one", _restores(lambda stored: replace(stored, taking=0, uncounted=0))),
+        put(InFlightRecords, "_restore_one", _restores(lambda stored: replace(stored, taking=0, uncounted=0))),
         "Attempts go on counting over failovers",
         "NATS #5346",
     ),
@@ -118,47 +133,58 @@ QUEUES: dict[str, Bug] = {
         "A write that comes again after its successor changes nothing",
         "queues",
     ),
-    "any_taking_acks": Bug(put(Jobs, "settle", _asks_no_number), "An older taking cannot settle a job", "KIP-932"),
+    "any_taking_acks": Bug(
+        put(InFlightRecords, "settle", _asks_no_number), "An older taking cannot settle a job", "KIP-932"
+    ),
     "ack_answered_early": Bug(
-        put(queues.Queues, "settle", _settles_without_waiting),
+        put(queues.SharePartitionManager, "settle", _settles_without_waiting),
         "An acknowledgement is answered when it is committed",
         "NATS #5482",
     ),
     "timer_survives_ack": Bug(
-        put(Jobs, "expire", _ends_locks_of_finished_jobs),
+        put(InFlightRecords, "expire", _ends_locks_of_finished_jobs),
         "A lock that ends after the acknowledgement changes nothing",
         "KAFKA-18084",
     ),
     "start_skips_held": Bug(
-        put(Jobs, "_advance", _skips_what_is_held), "The progress passes only finished jobs", "NATS #8102"
+        put(InFlightRecords, "_advance", _skips_what_is_held), "The progress passes only finished jobs", "NATS #8102"
     ),
     "give_back_counts": Bug(
-        put(Jobs, "settle", _counts_what_was_given_back),
+        put(InFlightRecords, "settle", _counts_what_was_given_back),
         "A job that is given back unbegun keeps its attempts",
         "RabbitMQ 4.3",
     ),
     "taking_used_twice": Bug(
-        put(Jobs, "settle", _uses_a_number_again), "Each taking of a job has a number of its own", "RabbitMQ 4.3"
+        put(InFlightRecords, "settle", _uses_a_number_again),
+        "Each taking of a job has a number of its own",
+        "RabbitMQ 4.3",
     ),
     "dead_letter_given_up": Bug(
-        put(DeadLetters, "_write", _gives_up), "No dead job is lost, however long its topic is down", "KIP-1316"
+        put(DeadLetterWriter, "_write", _gives_up), "No dead job is lost, however long its topic is down", "KIP-1316"
     ),
     "dying_forgotten": Bug(
-        put(Jobs, "_restore_one", _restores(lambda stored: None if stored.state is Kept.DYING else stored)),
+        put(
+            InFlightRecords,
+            "_restore_one",
+            _restores(lambda stored: None if stored.state is StoredState.DYING else stored),
+        ),
         "Dying jobs go on after a change of leaders",
         "KIP-1191",
     ),
     "merges_unlike": Bug(
-        put(JobRange, "continues", lambda jobs, before: jobs.first == before.last + 1),
+        put(StateBatch, "continues", lambda jobs, before: jobs.first == before.last + 1),
         "Neighbours with different takings stay apart",
         "KIP-932",
     ),
     "renew_revives": Bug(
-        put(Jobs, "settle", _revives_by_renewing), "Renewing does not bring back a job that was lost", "KIP-1222"
+        put(InFlightRecords, "settle", _revives_by_renewing),
+        "Renewing does not bring back a job that was lost",
+        "KIP-1222",
     ),
     "update_deleted_too_soon": Bug(
         together(
-            put(HostedStates, "sweep", _deletes_too_much), put_at("ottla.broker.lifecycle.queue_parts.SWEEP_S", 2)
+            put(ShareCoordinatorContext, "sweep", _deletes_too_much),
+            put_at("ottla.broker.lifecycle.queue_parts.SHARE_SWEEP_S", 2),
         ),
         "The keeper deletes no record that its state needs",
         "KIP-932",

@@ -2,13 +2,13 @@
 
 from typing import Any
 
-from ottla.broker.schemas.registrar import Registrar
+from ottla.broker.schemas.registrar import SchemaCoordinator
 from ottla.broker.schemas.table import SchemaTable
 
 from .base import Bug, put
 
 
-def _believes_it_leads(self: Registrar, *given: Any, real: Any = Registrar.__init__) -> None:
+def _believes_it_leads(self: SchemaCoordinator, *given: Any, real: Any = SchemaCoordinator.__init__) -> None:
     async def confirm() -> None:
         return None
 
@@ -30,7 +30,7 @@ SCHEMAS: dict[str, Bug] = {
         "Confluent's registry, after a deletion for good",
     ),
     "schemas_of_a_deposed_leader": Bug(
-        put(Registrar, "__init__", _believes_it_leads),
+        put(SchemaCoordinator, "__init__", _believes_it_leads),
         "what one node has shown, every other shows at once",
         "registries that answer from a copy of the topic",
     ),

@@ -2,14 +2,14 @@
 
 from typing import Any
 
-from ottla.broker.http.logins.client_streams import ClientStreams
-from ottla.broker.security.access import Access
+from ottla.broker.http.logins.client_streams import SdkAcceptor
+from ottla.broker.security.access import AccessControl
 from ottla.broker.security.accounts import Accounts
 
 from .base import Bug, put, together
 
 
-def _remembers_for_ever(self: Access, *asked: Any, real: Any = Access.allows) -> bool:
+def _remembers_for_ever(self: AccessControl, *asked: Any, real: Any = AccessControl.allows) -> bool:
     if asked not in self._decided:
         return bool(real(self, *asked))
     return self._decided[asked]
@@ -17,14 +17,14 @@ def _remembers_for_ever(self: Access, *asked: Any, real: Any = Access.allows) ->
 
 SECURITY: dict[str, Bug] = {
     "permission_is_remembered": Bug(
-        put(Access, "allows", _remembers_for_ever),
+        put(AccessControl, "allows", _remembers_for_ever),
         "a decision counts until users or ACLs change",
         "Kafka's Authorizer.acls",
     ),
     "removed_user_stays": Bug(
         together(
             put(Accounts, "is_valid", lambda self, login: True),
-            put(ClientStreams, "security_changed", lambda self: None),
+            put(SdkAcceptor, "security_changed", lambda self: None),
         ),
         "a login ends when its user is removed",
         "Kafka, whose connections go on until they log in again",

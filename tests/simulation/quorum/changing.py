@@ -25,18 +25,18 @@ from ottla.raft.consensus.snapshot_keeper import StateHooks
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.consensus.voter_changes import BEHIND_MAX
-from ottla.raft.consensus.voter_set import Endpoint, VoterRecord
-from ottla.raft.controller.quorum_keeper import Member, SlowLearners, Wish, next_step
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord
+from ottla.raft.controller.quorum_keeper import QuorumMember, SlowLearners, VoterPolicy, next_step
 from ottla.raft.membership.committed_tail import TAIL_PATH
-from ottla.raft.membership.forming import Formed
-from ottla.raft.membership.forming_desk import FormingDesk
+from ottla.raft.membership.forming import BootstrapResult
+from ottla.raft.membership.forming_desk import BootstrapHandler
 from ottla.raft.membership.generations import GenerationWatch
-from ottla.raft.membership.identity import DataDirectory, Identity, Voter as Founder
+from ottla.raft.membership.identity import DirectoryIdentity, LockedDirectory, Voter as Founder
 from ottla.raft.membership.observer import MetadataObserver
-from ottla.raft.membership.place import Place
+from ottla.raft.membership.place import LogPosition
 from ottla.raft.membership.removal import find_removal
-from ottla.raft.membership.seat import Seat
-from ottla.raft.membership.tail_client import TailAsker
+from ottla.raft.membership.seat import QuorumRole
+from ottla.raft.membership.tail_client import TailClient
 from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.session import PeerSession
@@ -66,7 +66,7 @@ class ChangingWorld(QuorumWorld):
 
     def __init__(self, loop: SimulatedLoop, seed: int, size: int) -> None:
         super().__init__(loop, seed, size, founders=3 if seed % 3 else 1)
-        self.wish = Wish(replace_s=REPLACE_S)
+        self.wish = VoterPolicy(replace_s=REPLACE_S)
         self._keeping = chance_of(self, "keeper")
         self._heard: dict[tuple[str, int], float] = {}  # (leader's process, node) -> when it was heard
         self._teaching: dict[tuple[str, int], tuple[SlowLearners, tuple[int, ...]]] = {}  # by process and term
@@ -74,15 +74,15 @@ class ChangingWorld(QuorumWorld):
         self.wants_three = False  # until a majority of them is lost
         self._moves = 0
         self._keeps_until = 0.0
-        self._lost: dict[int, Endpoint] = {}  # nodes whose disks were deleted
+        self._lost: dict[int, VoterEndpoint] = {}  # nodes whose disks were deleted
         self._files: dict[tuple[str, Generation], VoterRecord] = {}  # each host's voters.json
         self.newest = FIRST_GENERATION  # the generation that clients follow
         self._followed: dict[str, Generation] = {}  # by process
         self.ledgers = Ledgers(self.ledger, lambda process: self._followed.get(process, self.newest))
         self.ledger = self.ledgers  # type: ignore[assignment]
 
-    def _endpoint(self, node_id: int, address: str) -> Endpoint:
-        return Endpoint(address, PORT, f"v{node_id}")  # no other node is accepted there
+    def _endpoint(self, node_id: int, address: str) -> VoterEndpoint:
+        return VoterEndpoint(address, PORT, f"v{node_id}")  # no other node is accepted there
 
     def move(self) -> None:
         """Give all hosts other addresses. Nothing may run meanwhile."""
@@ -111,11 +111,11 @@ class ChangingWorld(QuorumWorld):
 
     # --- generations of the quorum ------------------------------------------------------------------------------------
 
-    def identity(self, voter: Voter) -> Identity:
+    def identity(self, voter: Voter) -> DirectoryIdentity:
         """Return the identity on the host's disk."""
         if voter.storage.exists(IDENTITY):
-            return msgspec.json.decode(voter.storage.read_bytes(IDENTITY), type=Identity)
-        return Identity(
+            return msgspec.json.decode(voter.storage.read_bytes(IDENTITY), type=DirectoryIdentity)
+        return DirectoryIdentity(
             directory_id=voter.directory,
             state="formed",
             node_id=voter.node_id,
@@ -141,7 +141,7 @@ class ChangingWorld(QuorumWorld):
         else:
             super()._ended_by_itself(voter, process, reason)
 
-    def endpoint_of(self, voter: Voter) -> Endpoint:
+    def endpoint_of(self, voter: Voter) -> VoterEndpoint:
         """Return the present address of a node."""
         return self._endpoints[voter.node_id]
 
@@ -151,7 +151,7 @@ class ChangingWorld(QuorumWorld):
         self.loop.spawn("controller", self._keep())
 
     def calm_down(self) -> None:
-        self._is_calm, self.wish = True, Wish(replace_s=REPLACE_S)
+        self._is_calm, self.wish = True, VoterPolicy(replace_s=REPLACE_S)
 
     def _make_quorum(  # type: ignore[override]
         self,
@@ -169,12 +169,14 @@ class ChangingWorld(QuorumWorld):
         desk = self._make_desk(voter, secret, chance)
         stored = desk.directory.identity
         generation = self._followed[process] = stored.generation
-        formed = Formed(CLUSTER, voter.node_id, stored.voters, 1, generation)
+        formed = BootstrapResult(CLUSTER, voter.node_id, stored.voters, 1, generation)
         self.ledgers.follow(generation)
         if voter.directory != voter.host:
             self.ledgers.strangers.add(process)
 
-        def make_observer(applied: AppliedIndex, place: Place | None, contacts: VoterRecord | None) -> MetadataObserver:
+        def make_observer(
+            applied: AppliedIndex, place: LogPosition | None, contacts: VoterRecord | None
+        ) -> MetadataObserver:
             return MetadataObserver(
                 local=identity,
                 founders=formed.founders,
@@ -193,7 +195,7 @@ class ChangingWorld(QuorumWorld):
                 find_voters=lambda: desk.find_voters(plain, ()),
             )
 
-        seat = Seat(
+        seat = QuorumRole(
             voter.node_id,
             voter.clock,
             votes=takes_part(self._home(voter), voter.storage, is_founder=formed.is_founder),
@@ -208,9 +210,9 @@ class ChangingWorld(QuorumWorld):
         app.router.add_get(RAFT_PATH, seat.raft_handler)
         app.router.add_get(SNAPSHOT_PATH, seat.snapshot_handler)
         app.router.add_get(TAIL_PATH, seat.tail_handler)
-        asker = TailAsker(session, secret, identity.cluster_id, chance)
+        asker = TailClient(session, secret, identity.cluster_id, chance)
 
-        async def look(place: Place) -> VoterRecord | None:
+        async def look(place: LogPosition) -> VoterRecord | None:
             return await find_removal(asker, self._endpoints.values(), place, voter.node_id)
 
         async def look_around() -> None:
@@ -254,15 +256,15 @@ class ChangingWorld(QuorumWorld):
                             return await voter.quorum.wait_applied(index, 3)
                     break
 
-    def _make_desk(self, voter: Voter, secret: bytes | None, chance: Any) -> FormingDesk:
+    def _make_desk(self, voter: Voter, secret: bytes | None, chance: Any) -> BootstrapHandler:
         """Return the desk that answers questions about this node. All present addresses are in its ``--join``."""
         identity = self.identity(voter)
         join = [f"{at.host}:{at.port}" for at in self._endpoints.values()]
-        desk = FormingDesk(DataDirectory(Path("/"), voter.storage, identity), join, secret, chance)
+        desk = BootstrapHandler(LockedDirectory(Path("/"), voter.storage, identity), join, secret, chance)
         desk.known.newest = self._files.get((voter.directory, identity.generation), desk.known.newest)
         return desk
 
-    def _remember(self, file: tuple[str, Generation], desk: FormingDesk, voters: VoterRecord) -> None:
+    def _remember(self, file: tuple[str, Generation], desk: BootstrapHandler, voters: VoterRecord) -> None:
         if voters.index:  # a recovered quorum has no founders to remember
             self._files[file] = voters
             desk.learn_voters(voters)
@@ -275,7 +277,7 @@ class ChangingWorld(QuorumWorld):
     def wish_anew(self) -> None:
         """Let the controller want another number of voters, unless they must stay."""
         if not self._is_calm and not self.wants_three and self.loop.now >= self._keeps_until:
-            self.wish = Wish(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
+            self.wish = VoterPolicy(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
 
     def keep_voters(self, seconds: float) -> None:
         """Let the controller want at least three voters for a while.
@@ -284,7 +286,7 @@ class ChangingWorld(QuorumWorld):
         """
         self._keeps_until = self.loop.now + seconds
         if self.wish.voters == 1:
-            self.wish = Wish(3, REPLACE_S)
+            self.wish = VoterPolicy(3, REPLACE_S)
 
     async def _keep(self) -> None:
         while True:
@@ -318,7 +320,7 @@ class ChangingWorld(QuorumWorld):
             if other is leader or self._reaches(leader, other):
                 self._heard[leader.process, other.node_id] = now
             heard = self._heard.setdefault((leader.process, other.node_id), now)
-            members[other.node_id] = Member(
+            members[other.node_id] = QuorumMember(
                 other.node_id,
                 self._endpoints[other.node_id],
                 silent_s=now - heard,
@@ -327,7 +329,7 @@ class ChangingWorld(QuorumWorld):
             )
         for node_id, endpoint in self._lost.items():
             heard = self._heard.setdefault((leader.process, node_id), now)
-            members[node_id] = Member(node_id, endpoint, silent_s=now - heard, may_vote=False, is_heard=False)
+            members[node_id] = QuorumMember(node_id, endpoint, silent_s=now - heard, may_vote=False, is_heard=False)
         slow, learners = self._teaching.get((leader.process, seat.term), (SlowLearners(), ()))
         members = slow.marked(members, learners, BEHIND_MAX, now)
         step = next_step(seat.voters, leader.node_id, members, (), self.wish, BEHIND_MAX)
@@ -343,12 +345,12 @@ class ChangingWorld(QuorumWorld):
             self.effects["change of the voters"] += (await seat.change_voters(step.voters, 2.0)).outcome.name == "OK"
 
 
-async def _barrier(seat: Seat) -> int | None:
+async def _barrier(seat: QuorumRole) -> int | None:
     try:
         return await seat.read_barrier(2.0)
     except QuorumUnavailable:
         return None
 
 
-async def _tell(seat: Seat, is_wanted: bool) -> None:
+async def _tell(seat: QuorumRole, is_wanted: bool) -> None:
     seat.wanted(is_wanted)

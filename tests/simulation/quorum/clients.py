@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from ottla.raft.membership.quorum import MetadataQuorum, Outcome, Proposal, QuorumUnavailable
+from ottla.raft.membership.quorum import MetadataQuorum, Proposal, ProposalStatus, QuorumUnavailable
 
 from .machine import Command, Kind, Result
 from .voter import Voter
@@ -135,10 +135,10 @@ class Clients:
 
     def _settled(self, command: Command, answer: Proposal | None, floor: int) -> bool:
         """Note one answer to one attempt, and return whether it ends the request."""
-        if answer is None or answer.outcome is Outcome.UNKNOWN:
+        if answer is None or answer.outcome is ProposalStatus.UNKNOWN:
             self.outcomes["UNKNOWN " + ("no answer" if answer is None else answer.reason)] += 1
             return False
-        if answer.outcome is Outcome.FAILED:
+        if answer.outcome is ProposalStatus.FAILED:
             return self._was_failed(command, answer)
         self.outcomes["OK"] += 1
         self._was_acknowledged(command, answer, floor)

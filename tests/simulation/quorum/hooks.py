@@ -20,7 +20,7 @@ from ottla.raft.consensus.codec import MalformedMessage
 from ottla.raft.consensus.compaction import Compaction
 from ottla.raft.consensus.engine import SafeSyncObj
 from ottla.raft.consensus.pysyncobj_core import PySyncObjCore, Role
-from ottla.raft.consensus.replication import Accept, Progress
+from ottla.raft.consensus.replication import AcceptEntries, Progress
 from ottla.raft.consensus.transport import RaftTransport
 from ottla.raft.consensus.voting import Elections
 from ottla.raft.consensus.wal import WriteAheadLog
@@ -194,7 +194,7 @@ def _watch_mechanisms(ledger: Ledger, around: Callable[..., None]) -> None:
     def decide(original: Around) -> Around:
         def decided(log: Any, prev_index: int, prev_term: int, entries: Any) -> Any:
             decision = original(log, prev_index, prev_term, entries)
-            if isinstance(decision, Accept) and len(decision.append) < len(entries):
+            if isinstance(decision, AcceptEntries) and len(decision.append) < len(entries):
                 ledger.counts["repeated entries kept (D1)"] += 1
                 if decision.truncate_from is None and log.last_index > decision.matched:
                     ledger.counts["tail after repeated entries kept (D1)"] += 1

@@ -10,10 +10,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from ottla.raft.consensus.codec import Message, NextIndex, RequestVote, ResponseVote
+from ottla.raft.consensus.codec import NextIndex, RaftMessage, RequestVote, ResponseVote
 from ottla.raft.consensus.voter_set import VoterHistory, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
-from ottla.raft.consensus.wal_format import Append, HardState, Record, Reset, Truncate
+from ottla.raft.consensus.wal_format import Append, HardState, Reset, Truncate, WalRecord
 
 Vote = tuple[int, int | None]
 """The term, and the candidate that got the vote."""
@@ -102,7 +102,7 @@ class Ledger:
         if voted_for != self._votes.get((host, term), voted_for):
             self.breaks(f"{host} forgot its vote for {self._votes[host, term]} in term {term}: now {voted_for}")
 
-    def wrote(self, host: str, record: Record) -> None:
+    def wrote(self, host: str, record: WalRecord) -> None:
         """Note a record that was written, but is not on the disk yet."""
         log = self.logs[host]
         match record:
@@ -144,7 +144,7 @@ class Ledger:
 
     # --- promises ----------------------------------------------------------------------------------------------------
 
-    def sent(self, host: str, node_id: int, to_id: int, message: Message) -> None:
+    def sent(self, host: str, node_id: int, to_id: int, message: RaftMessage) -> None:
         """Check a sent message.
 
         Its promise must be durable, and a vote the only one of its term (Raft paper, figure 2).

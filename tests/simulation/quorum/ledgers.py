@@ -8,7 +8,7 @@ from typing import Any
 
 from ottla.raft.consensus.voter_set import VoterRecord, VoterSet
 from ottla.raft.consensus.wal import WriteAheadLog
-from ottla.raft.consensus.wal_format import Record
+from ottla.raft.consensus.wal_format import WalRecord
 from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 
 from ..loop import PROCESS
@@ -21,7 +21,7 @@ class _Ignored(Ledger):
     def opened(self, host: str, wal: WriteAheadLog, snapshot: VoterRecord | None) -> None:
         pass
 
-    def wrote(self, host: str, record: Record) -> None:
+    def wrote(self, host: str, record: WalRecord) -> None:
         pass
 
     def synced(self, host: str) -> None:

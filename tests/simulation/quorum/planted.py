@@ -18,13 +18,13 @@ from ottla.raft.consensus.compaction import Compaction
 from ottla.raft.consensus.engine import SafeSyncObj
 from ottla.raft.consensus.outbound import SEQUENCE
 from ottla.raft.consensus.pysyncobj_core import Applied, PySyncObjCore, _tell
-from ottla.raft.consensus.replication import Accept, decide_append, majority_index
+from ottla.raft.consensus.replication import AcceptEntries, decide_append, majority_index
 from ottla.raft.consensus.snapshot import SnapshotStore
 from ottla.raft.consensus.voting import Elections
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.consensus.wal_format import FILE_HEADER, HardState, Truncate, decode_file
 from ottla.raft.consensus.wal_segments import Segments
-from ottla.raft.membership.forming import Formed
+from ottla.raft.membership.forming import BootstrapResult
 from ottla.raft.membership.identity import founders_of
 from ottla.raft.membership.quorum import MetadataQuorum
 from ottla.raft.peers import handshake
@@ -34,8 +34,8 @@ from ottla.raft.peers.generation import Generation
 def _truncate_matching(log: Any, prev_index: int, prev_term: int, entries: Any) -> Any:
     """D1: remove all entries after the message's predecessor, even matching ones."""
     decision = decide_append(log, prev_index, prev_term, entries)
-    if isinstance(decision, Accept) and entries and log.base_index < prev_index < log.last_index:
-        return Accept(prev_index + 1, entries, decision.matched)
+    if isinstance(decision, AcceptEntries) and entries and log.base_index < prev_index < log.last_index:
+        return AcceptEntries(prev_index + 1, entries, decision.matched)
     return decision
 
 
@@ -241,7 +241,7 @@ BUGS: dict[str, Bug] = {
     "gave_up_is_failed": Bug(lambda: _patched(MetadataQuorum, "propose", _gave_up_is_failed), 2),
     "moved_voters_not_found": Bug(lambda: _patched(MetadataQuorum, "found", lambda quorum, voters: None), 4, True),
     "founders_for_ever": Bug(
-        lambda: _patched(Formed, "founders", property(lambda formed: founders_of(formed.voters))), 0, True
+        lambda: _patched(BootstrapResult, "founders", property(lambda formed: founders_of(formed.voters))), 0, True
     ),
     "generation_not_checked": Bug(
         lambda: _patched(Generation, "name_of", lambda generation, cluster_id: cluster_id), 0, True

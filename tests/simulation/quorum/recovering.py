@@ -8,9 +8,9 @@ import contextlib
 
 from ottla.raft.consensus.snapshot_keeper import Captured
 from ottla.raft.consensus.wal_format import WalDamaged
-from ottla.raft.controller.quorum_keeper import Wish
+from ottla.raft.controller.quorum_keeper import VoterPolicy
 from ottla.raft.membership import rescue
-from ottla.raft.membership.identity import DataDirectory
+from ottla.raft.membership.identity import LockedDirectory
 
 from ..world import Violation
 from .changing import IDENTITY, REPLACE_S, ChangingWorld
@@ -47,7 +47,7 @@ class Heir:
 async def lose_majority(world: ChangingWorld, clients: Clients) -> None:
     """Let most of the voters disappear, recover the quorum, and let them return at any time."""
     chance = chance_of(world, "loss of a majority")
-    world.wish, world.wants_three = Wish(3, REPLACE_S), True
+    world.wish, world.wants_three = VoterPolicy(3, REPLACE_S), True
     await world.until(lambda: _ready(world) is not None, "three voters", THREE_VOTERS_S)
     world.wants_three = False
     leader = _ready(world)
@@ -105,7 +105,7 @@ async def _begin(world: ChangingWorld, voter: Voter, tag: str) -> None:
     def begin() -> None:
         world.ledgers.is_recovering = True
         try:
-            directory = DataDirectory(IDENTITY.parent, storage, identity)
+            directory = LockedDirectory(IDENTITY.parent, storage, identity)
             rescue.begin_generation(directory, identity.generation, endpoint, Heir(world, tag), tag)
         finally:
             world.ledgers.is_recovering = False

@@ -18,7 +18,7 @@ from aiohttp import web
 from ottla.raft.consensus.applied_index import AppliedIndex
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.snapshot_keeper import StateHooks
-from ottla.raft.consensus.voter_set import VOTERS_MAX, Endpoint, VoterSet
+from ottla.raft.consensus.voter_set import VOTERS_MAX, VoterEndpoint, VoterSet
 from ottla.raft.consensus.wal import WalFull
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
 from ottla.raft.peers.handshake import PeerIdentity
@@ -66,8 +66,8 @@ class QuorumWorld:
     converging_s = 5.0
     resuming_s = 5.0
 
-    def _endpoint(self, node_id: int, address: str) -> Endpoint:
-        return Endpoint(address, PORT)
+    def _endpoint(self, node_id: int, address: str) -> VoterEndpoint:
+        return VoterEndpoint(address, PORT)
 
     def _cluster_name(self, voter: Voter) -> str:
         return CLUSTER

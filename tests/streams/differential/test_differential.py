@@ -5,13 +5,13 @@ import importlib
 import msgspec
 import pytest
 
-from ottla.streams.event_time import NEVER, PartitionTime
-from ottla.streams.rows import Batch
+from ottla.streams.event_time import NEVER, PartitionWatermark
+from ottla.streams.rows import InputBatch
 from ottla.streams.state.codecs import ExactCodec
-from ottla.streams.state.merge import LAST, Merge
+from ottla.streams.state.merge import LAST, InputMerger
 from ottla.streams.state.store import Store
 from ottla.streams.steps.source import SourceStep
-from ottla.streams.steps.step import TaskParts
+from ottla.streams.steps.step import TaskContext
 
 from .runs import difference
 
@@ -29,7 +29,7 @@ def test_a_program_that_has_shown_a_fault(number: int) -> None:
 
 
 def history_follows_the_clock(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(PartitionTime, "_idle_time_ms", lambda self, now_ms: now_ms - 10_000)
+    patch.setattr(PartitionWatermark, "_idle_time_ms", lambda self, now_ms: now_ms - 10_000)
 
 
 def state_is_plain_json(patch: pytest.MonkeyPatch) -> None:
@@ -45,11 +45,11 @@ def arguments_are_shared(patch: pytest.MonkeyPatch) -> None:
 
 def time_advances_after_a_batch(patch: pytest.MonkeyPatch) -> None:
     def pass_on(self, rows, batch):
-        self.pass_on(rows._replace(batch=Batch._make(batch)))
+        self.pass_on(rows._replace(batch=InputBatch._make(batch)))
         self.advance(self, batch.watermarks[-1])
 
     patch.setattr(SourceStep, "_pass_on_timed", pass_on)
-    patch.setattr(TaskParts, "own_watermarks", lambda self, rows: [NEVER] * len(rows.values))
+    patch.setattr(TaskContext, "own_watermarks", lambda self, rows: [NEVER] * len(rows.values))
 
 
 def failed_records_keep_their_changes(patch: pytest.MonkeyPatch) -> None:
@@ -59,7 +59,7 @@ def failed_records_keep_their_changes(patch: pytest.MonkeyPatch) -> None:
 
 
 def no_task_waits_for_another(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Merge, "_limit", lambda self, heads: (LAST, ""))
+    patch.setattr(InputMerger, "_limit", lambda self, heads: (LAST, ""))
 
 
 BUGS = {

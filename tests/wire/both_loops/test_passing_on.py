@@ -12,9 +12,9 @@ from unittest import mock
 import pytest
 
 from ottla.broker.tls.contexts import load
-from ottla.log.environment.file_piece import FilePiece
+from ottla.log.environment.file_piece import FileRegion
 from ottla.log.environment.storage import SystemFile, SystemStorage
-from ottla.wire.passing_on import PROBE_BYTES, Part, PartWriter
+from ottla.wire.passing_on import PROBE_BYTES, MessagePart, PartWriter
 from tests.certificates import node_files
 
 TIME_S = 30
@@ -28,8 +28,8 @@ def file(tmp_path: Path) -> SystemFile:
     return stored
 
 
-def whole(parts: list[Part]) -> bytes:
-    return b"".join(part.read() if isinstance(part, FilePiece) else part for part in parts)
+def whole(parts: list[MessagePart]) -> bytes:
+    return b"".join(part.read() if isinstance(part, FileRegion) else part for part in parts)
 
 
 class Writing(asyncio.Protocol):

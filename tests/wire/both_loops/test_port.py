@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import pytest
 
-from ottla.broker.tls.contexts import Loaded, load
+from ottla.broker.tls.contexts import LoadedCertificate, load
 from ottla.log.environment.storage import SystemStorage
 from ottla.wire.port import HANDSHAKES_AT_ONCE, UNPROVED_MAX, Port, PortLimits
 from ottla.wire.tls import has_tls, server_certificate
@@ -23,7 +23,7 @@ TIME_S = 30
 
 
 @pytest.fixture(scope="module")
-def loaded(tmp_path_factory: pytest.TempPathFactory) -> Loaded:
+def loaded(tmp_path_factory: pytest.TempPathFactory) -> LoadedCertificate:
     return load(node_files(tmp_path_factory.mktemp("certificates")))
 
 
@@ -44,7 +44,7 @@ class Echo(asyncio.Protocol):
 class Served(AsyncExitStack):
     """A port that answers with echoes."""
 
-    def __init__(self, loaded: Loaded, **options: Any) -> None:
+    def __init__(self, loaded: LoadedCertificate, **options: Any) -> None:
         super().__init__()
         self.loaded = loaded
         self.made: list[Echo] = []
@@ -92,7 +92,7 @@ def connect_with_another_ca(port: int) -> None:
         ssl.create_default_context().wrap_socket(connection, server_hostname="localhost")
 
 
-async def test_one_port_serves_both_and_connections_from_before_go_on(loaded: Loaded) -> None:
+async def test_one_port_serves_both_and_connections_from_before_go_on(loaded: LoadedCertificate) -> None:
     async with Served(loaded) as served:
         early = await served.connect()
         assert await echoes(*early)
@@ -110,7 +110,7 @@ async def test_one_port_serves_both_and_connections_from_before_go_on(loaded: Lo
 
 
 @pytest.mark.parametrize("passes", range(6))
-async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: Loaded, passes: int) -> None:
+async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: LoadedCertificate, passes: int) -> None:
     async with Served(loaded) as served:
         with socket.create_connection(("127.0.0.1", served.number)) as client:
             client.setblocking(False)
@@ -123,7 +123,7 @@ async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: Lo
 
 
 @pytest.mark.parametrize("passes", range(6))
-async def test_a_connection_from_the_moment_of_closing_ends(loaded: Loaded, passes: int) -> None:
+async def test_a_connection_from_the_moment_of_closing_ends(loaded: LoadedCertificate, passes: int) -> None:
     async with Served(loaded) as served:
         with socket.create_connection(("127.0.0.1", served.number)) as client:
             client.setblocking(False)
@@ -139,7 +139,7 @@ async def test_a_connection_from_the_moment_of_closing_ends(loaded: Loaded, pass
                     assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
 
 
-async def test_half_a_hello_costs_nothing_and_delays_nobody(loaded: Loaded) -> None:
+async def test_half_a_hello_costs_nothing_and_delays_nobody(loaded: LoadedCertificate) -> None:
     hello = hello_of_a_client()
     async with Served(loaded) as served:
         served.answer_tls()
@@ -156,7 +156,7 @@ async def test_half_a_hello_costs_nothing_and_delays_nobody(loaded: Loaded) -> N
             assert await reader.readexactly(1) == b"\x16", "the server's hello"
 
 
-async def test_a_client_that_says_nothing_is_closed_and_so_is_the_oldest_of_too_many(loaded: Loaded) -> None:
+async def test_a_client_that_says_nothing_is_closed_and_so_is_the_oldest_of_too_many(loaded: LoadedCertificate) -> None:
     async with Served(loaded, first_s=0.05) as served:
         served.answer_tls()
         reader, _ = await served.connect()
@@ -172,7 +172,7 @@ async def test_a_client_that_says_nothing_is_closed_and_so_is_the_oldest_of_too_
 
 
 async def test_a_crowd_begins_a_few_handshakes_in_each_pass_of_the_loop(
-    loaded: Loaded, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedCertificate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loop, passes, begun, begin = asyncio.get_running_loop(), 0, list[int](), Port._begin
 
@@ -197,7 +197,9 @@ async def test_a_crowd_begins_a_few_handshakes_in_each_pass_of_the_loop(
     assert max(map(begun.count, begun)) <= HANDSHAKES_AT_ONCE < 30
 
 
-async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(loaded: Loaded, tmp_path: Path) -> None:
+async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(
+    loaded: LoadedCertificate, tmp_path: Path
+) -> None:
     async with Served(loaded) as served, asyncio.timeout(TIME_S):
         served.answer_tls()
         reader, writer = await served.connect(tls=True)
@@ -222,7 +224,7 @@ async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(loa
 
 
 @pytest.mark.parametrize("tls", [False, True])
-async def test_each_connection_is_counted_until_its_end(loaded: Loaded, tls: bool) -> None:
+async def test_each_connection_is_counted_until_its_end(loaded: LoadedCertificate, tls: bool) -> None:
     counts: list[tuple[int, bool]] = []
     limits = PortLimits()
     limits.count = lambda change, *, has_tls: counts.append((change, has_tls))
@@ -236,7 +238,7 @@ async def test_each_connection_is_counted_until_its_end(loaded: Loaded, tls: boo
 
 
 @pytest.mark.parametrize("tls", [False, True])
-async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded: Loaded, tls: bool) -> None:
+async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded: LoadedCertificate, tls: bool) -> None:
     counts, nodes, limits = [], [], PortLimits()
     limits.count = lambda change, *, has_tls: counts.append(change)
     limits.is_short_of_files = limits.may_be_of_node = lambda descriptor: True
@@ -252,7 +254,7 @@ async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded:
         assert max(accumulate(counts)) <= UNPROVED_MAX + 2
 
 
-async def test_a_server_that_closes_sends_everything_first(loaded: Loaded) -> None:
+async def test_a_server_that_closes_sends_everything_first(loaded: LoadedCertificate) -> None:
     async with Served(loaded) as served:
         served.answer_tls()
         reader, writer = await served.connect(tls=True)
@@ -264,7 +266,7 @@ async def test_a_server_that_closes_sends_everything_first(loaded: Loaded) -> No
             assert len(await reader.read()) == 8_000_000
 
 
-async def test_a_failed_handshake_is_reported(loaded: Loaded) -> None:
+async def test_a_failed_handshake_is_reported(loaded: LoadedCertificate) -> None:
     async with Served(loaded) as served:
         served.answer_tls()
         with pytest.raises(ssl.SSLCertVerificationError):
@@ -274,7 +276,7 @@ async def test_a_failed_handshake_is_reported(loaded: Loaded) -> None:
         assert "UNKNOWN_CA" in str(served.failed[0].reason)
 
 
-async def test_a_closed_port_refuses_connections(loaded: Loaded, tmp_path: Path) -> None:
+async def test_a_closed_port_refuses_connections(loaded: LoadedCertificate, tmp_path: Path) -> None:
     async with Served(loaded) as served:
         served.answer_tls()
         reader, _ = await served.connect()

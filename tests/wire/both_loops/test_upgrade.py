@@ -10,9 +10,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ottla.log.environment.chance import SystemChance
+from ottla.log.environment.chance import SystemRandomSource
 from ottla.wire.frames import CloseCode
-from ottla.wire.stream import Stream, StreamEnded
+from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import UpgradeRefused, accept_stream, open_stream
 
 SIZES = (0, 1, 125, 126, 65_535, 65_536, 300_000, 3_000_000)
@@ -54,8 +54,8 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[aiohttp.ClientSession
         yield session, server
 
 
-def dial(session: aiohttp.ClientSession, server: TestServer, **options: float) -> Awaitable[Stream]:
-    return open_stream(session, str(server.make_url("/")), SystemChance(), message_bytes_max=MAX, **options)  # type: ignore[arg-type]
+def dial(session: aiohttp.ClientSession, server: TestServer, **options: float) -> Awaitable[WebSocketStream]:
+    return open_stream(session, str(server.make_url("/")), SystemRandomSource(), message_bytes_max=MAX, **options)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("handler", [echo, aiohttps_echo])
@@ -178,7 +178,7 @@ async def test_a_server_that_proves_another_key_is_not_believed() -> None:
 
 
 async def test_both_sides_learn_of_a_reset_and_aiohttp_forgets_the_connection() -> None:
-    streams: list[Stream] = []
+    streams: list[WebSocketStream] = []
     over = asyncio.Event()
 
     async def keep(request: web.Request) -> web.StreamResponse:

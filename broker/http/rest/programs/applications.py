@@ -4,8 +4,8 @@ import asyncio
 
 import msgspec
 
-from ..clusters import Nothing
-from ..door import RestDoor
+from ..clusters import NoQuery
+from ..door import RestContext
 from ..lists import PartQuery, part_of
 
 
@@ -73,7 +73,7 @@ def _load() -> None:
     from . import rosters  # noqa: F401
 
 
-async def list_applications(door: RestDoor, query: PartQuery) -> ApplicationList:
+async def list_applications(door: RestContext, query: PartQuery) -> ApplicationList:
     """List the streams applications that have run on the cluster."""
     await asyncio.to_thread(_load)
     from .rosters import all_applications
@@ -92,7 +92,7 @@ async def list_applications(door: RestDoor, query: PartQuery) -> ApplicationList
     return ApplicationList(*part_of(rows, query, lambda row: row.application, ApplicationRow.__struct_fields__))
 
 
-async def show_application(door: RestDoor, query: Nothing, *, application: str) -> ApplicationState:
+async def show_application(door: RestContext, query: NoQuery, *, application: str) -> ApplicationState:
     """Return a streams application with its workers, their tasks, and what it reads, keeps and writes."""
     await asyncio.to_thread(_load)
     from .rosters import one_application

@@ -9,7 +9,7 @@ from ottla.client.errors import RequestFailed
 from ottla.protocol.error_codes import ErrorCode
 
 from ..answers import Done
-from ..door import RestDoor
+from ..door import RestContext
 from ..lists import PartQuery, part_of
 
 WORKERS = "connect"
@@ -110,7 +110,7 @@ def _load() -> None:
     from . import worker_topics  # noqa: F401
 
 
-async def list_connectors(door: RestDoor, query: ConnectorQuery) -> ConnectorList:
+async def list_connectors(door: RestContext, query: ConnectorQuery) -> ConnectorList:
     """List the connectors of a group of workers."""
     await asyncio.to_thread(_load)
     from .worker_topics import groups_of, rows_of
@@ -120,7 +120,7 @@ async def list_connectors(door: RestDoor, query: ConnectorQuery) -> ConnectorLis
     return ConnectorList(*part, workers, groups_of(door))
 
 
-async def show_connector(door: RestDoor, query: OfWorkers, *, connector: str) -> ConnectorState:
+async def show_connector(door: RestContext, query: OfWorkers, *, connector: str) -> ConnectorState:
     """Return a connector with its tasks and settings."""
     await asyncio.to_thread(_load)
     from .worker_topics import state_of
@@ -128,7 +128,7 @@ async def show_connector(door: RestDoor, query: OfWorkers, *, connector: str) ->
     return await state_of(door, query.group, connector)
 
 
-async def list_positions(door: RestDoor, query: ConnectorQuery, *, connector: str) -> SourcePositions:
+async def list_positions(door: RestContext, query: ConnectorQuery, *, connector: str) -> SourcePositions:
     """List how far a source was read. A sink has the offsets of its group, connect-NAME."""
     await asyncio.to_thread(_load)
     from .worker_topics import positions_of
@@ -140,7 +140,7 @@ async def list_positions(door: RestDoor, query: ConnectorQuery, *, connector: st
 def _changing(verb: str, summary: str) -> Callable[..., Awaitable[Done]]:
     """Return the handler that does ``verb`` with a connector."""
 
-    async def handle(door: RestDoor, query: OfWorkers, *, connector: str) -> Done:
+    async def handle(door: RestContext, query: OfWorkers, *, connector: str) -> Done:
         await asyncio.to_thread(_load)
         from .worker_topics import change_connector
 

@@ -2,17 +2,17 @@
 
 from ottla.client.records import ConsumerRecord
 
-from ..door import RestDoor
-from ..figures import Look
+from ..door import RestContext
+from ..figures import ClusterSample
 
 EXACT_MAX = 1_000
 EXACT_BYTES_MAX = 20 << 20
 """More letters are not read to be counted. Their offsets say how many there are at most."""
 
-Place = tuple[int, int]
+OffsetRange = tuple[int, int]
 
 
-async def waiting_letters(door: RestDoor, now: Look, topic: str, retried: str) -> int:
+async def waiting_letters(door: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
     """Return how many records of ``topic`` are left. The committed offsets of the group ``retried`` cover the others.
 
     Offsets alone also count the ends of transactions, so the letters are read unless there are many.
@@ -23,7 +23,7 @@ async def waiting_letters(door: RestDoor, now: Look, topic: str, retried: str) -
         return 0
     if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not door.may_see("topic", topic, "read"):
         return most
-    places: list[Place] = await door.follow(topic, list, _note)
+    places: list[OffsetRange] = await door.follow(topic, list, _note)
     done: dict[int, int] = {}
     if retried in found.groups:
         group = await (await door.admin()).describe_group(retried)
@@ -31,5 +31,5 @@ async def waiting_letters(door: RestDoor, now: Look, topic: str, retried: str) -
     return sum(offset >= done.get(partition, 0) for partition, offset in places)
 
 
-def _note(places: list[Place], record: ConsumerRecord[bytes, bytes]) -> None:
+def _note(places: list[OffsetRange], record: ConsumerRecord[bytes, bytes]) -> None:
     places.append((record.partition, record.offset))

@@ -6,16 +6,16 @@ from ottla.client.administration.group_descriptions import GroupDescription
 from ottla.client.errors import OttlaError, RequestFailed
 from ottla.protocol.error_codes import ErrorCode
 from ottla.streams.roster.entries import LOADING, SUFFIX, WorkerEntry
-from ottla.streams.roster.reading import Roster
+from ottla.streams.roster.reading import WorkerRegistry
 
-from ..door import RestDoor
+from ..door import RestContext
 from .applications import ApplicationState, StreamsPart, StreamsTask, StreamsWorker
 from .letters import waiting_letters
 
 AT_ONCE = 8
 
 
-async def all_applications(door: RestDoor) -> list[ApplicationState]:
+async def all_applications(door: RestContext) -> list[ApplicationState]:
     """Return all applications that the caller may see. A topic with such a name may be something else."""
     names = [name.removesuffix(SUFFIX) for name in door.around.image().topics if name.endswith(SUFFIX)]
     visible = [name for name in names if door.may_see("topic", name + SUFFIX, "read") and door.may_see("group", name)]
@@ -29,7 +29,7 @@ async def all_applications(door: RestDoor) -> list[ApplicationState]:
     return [each for each in found if each is not None]
 
 
-async def one_application(door: RestDoor, name: str) -> ApplicationState:
+async def one_application(door: RestContext, name: str) -> ApplicationState:
     """Return one application. Raises RequestFailed if there is none."""
     found = await _look(door, name)
     if found is None:
@@ -39,8 +39,8 @@ async def one_application(door: RestDoor, name: str) -> ApplicationState:
     return found
 
 
-async def _look(door: RestDoor, name: str) -> ApplicationState | None:
-    roster = await door.follow(name + SUFFIX, Roster, Roster.take)
+async def _look(door: RestContext, name: str) -> ApplicationState | None:
+    roster = await door.follow(name + SUFFIX, WorkerRegistry, WorkerRegistry.take)
     if not roster.program and not roster.entries:
         return None
     group, now = await _group(door, name), await door.around.figures.now()
@@ -60,7 +60,7 @@ async def _look(door: RestDoor, name: str) -> ApplicationState | None:
     )
 
 
-async def _group(door: RestDoor, name: str) -> GroupDescription | None:
+async def _group(door: RestContext, name: str) -> GroupDescription | None:
     try:
         return await (await door.admin()).describe_group(name)
     except OttlaError as error:

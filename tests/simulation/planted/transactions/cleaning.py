@@ -22,7 +22,7 @@ def _counts_aborted_keys(batch: Any, keys: Any, transactions: Any, *, note: Any 
     return note(batch, keys, CleanedTransactions())
 
 
-def _cleans_open_ones(housekeeper: Any, log: Any, *, plan: Any = housekeeping.Housekeeper._plan) -> Any:
+def _cleans_open_ones(housekeeper: Any, log: Any, *, plan: Any = housekeeping.LogCleaner._plan) -> Any:
     with put(LogView, "last_stable_offset", lambda view, high_watermark: high_watermark)():
         return plan(housekeeper, log)
 
@@ -39,7 +39,7 @@ TXN_CLEANING: dict[str, Bug] = {
         "Kafka LogCleaner",
     ),
     "cleans_open_transactions": Bug(
-        put(housekeeping.Housekeeper, "_plan", _cleans_open_ones),
+        put(housekeeping.LogCleaner, "_plan", _cleans_open_ones),
         "A record of an open transaction replaces no older record of its key",
         "Kafka LogCleaner",
     ),

@@ -3,33 +3,33 @@
 from typing import Any
 
 from ottla.broker.api import transaction_gate
-from ottla.broker.api.transaction_gate import TransactionGate
-from ottla.broker.coordinator.hosted import Hosted, Pending
-from ottla.broker.kafka.late_ends import LateEnds
-from ottla.broker.replication.replica import Refused
+from ottla.broker.api.transaction_gate import TransactionVerifier
+from ottla.broker.coordinator.hosted import CoordinatorContext, DeferredResponses
+from ottla.broker.errors import ApiError
+from ottla.broker.kafka.late_ends import EndTxnFence
 from ottla.broker.txn import hosted, joining, table
 from ottla.broker.txn.coordinator import TransactionCoordinator
-from ottla.broker.txn.hosted import HostedTransactions
-from ottla.broker.txn.records import NO_PRODUCER, State, Transaction
+from ottla.broker.txn.hosted import TransactionCoordinatorContext
+from ottla.broker.txn.records import NO_PRODUCER, TransactionMetadata, TransactionState
 from ottla.protocol.error_codes import ErrorCode
 
 from ..base import Bug, put, put_at, together
 from ..groups import _tells_all_the_same, _tells_at_once
 
 
-async def _forgets_what_was_decided(shard: HostedTransactions, run_blocking: Any) -> bool:
-    return await Hosted.load(shard, run_blocking)
+async def _forgets_what_was_decided(shard: TransactionCoordinatorContext, run_blocking: Any) -> bool:
+    return await CoordinatorContext.load(shard, run_blocking)
 
 
 async def _turns_commits_round(
-    shard: HostedTransactions, run_blocking: Any, *, load: Any = HostedTransactions.load
+    shard: TransactionCoordinatorContext, run_blocking: Any, *, load: Any = TransactionCoordinatorContext.load
 ) -> bool:
     replay = shard.state.replay
 
     def aborts(record: Any, written_ms: int) -> None:
         known = record.transaction
-        if known is not None and known.state is State.PREPARE_COMMIT:
-            record = record._replace(transaction=known._replace(state=State.PREPARE_ABORT))
+        if known is not None and known.state is TransactionState.PREPARE_COMMIT:
+            record = record._replace(transaction=known._replace(state=TransactionState.PREPARE_ABORT))
         replay(record, written_ms)
 
     shard.state.replay = aborts
@@ -39,23 +39,25 @@ async def _turns_commits_round(
         shard.state.replay = replay
 
 
-def _keeps_the_epoch(known: Transaction, new_id: Any) -> Transaction:
+def _keeps_the_epoch(known: TransactionMetadata, new_id: Any) -> TransactionMetadata:
     return known
 
 
-def _ends_the_next_one_too(known: Transaction | None, asker: Any, *, end: Any = table.end, **named: Any) -> table.Step:
-    if known is not None and known.state is State.ONGOING and table._asks_again(known, asker):
+def _ends_the_next_one_too(
+    known: TransactionMetadata | None, asker: Any, *, end: Any = table.end, **named: Any
+) -> table.Transition:
+    if known is not None and known.state is TransactionState.ONGOING and table._asks_again(known, asker):
         asker = table.identity_of(known)
     return end(known, asker, **named)
 
 
-def _drops_what_was_decided(known: Transaction | None, *rest: Any, init: Any = table.init) -> table.Step:
+def _drops_what_was_decided(known: TransactionMetadata | None, *rest: Any, init: Any = table.init) -> table.Transition:
     if known is not None and known.state.is_decided:
         known = table.completed(known, known.updated_ms)
     return init(known, *rest)
 
 
-def _leaves_out_the_next_id(transaction: Transaction, *, encode: Any = hosted.encode_value) -> bytes:
+def _leaves_out_the_next_id(transaction: TransactionMetadata, *, encode: Any = hosted.encode_value) -> bytes:
     return encode(transaction._replace(next_producer_id=NO_PRODUCER))
 
 
@@ -69,7 +71,7 @@ def _asks_nobody(
     init(coordinator, **{**named, "confirm": _takes_itself_for_the_coordinator})
 
 
-def _lets_all_pass(gate: TransactionGate, request: Any, replica: Any, batch: Any, then: Any) -> None:
+def _lets_all_pass(gate: TransactionVerifier, request: Any, replica: Any, batch: Any, then: Any) -> None:
     then(None)
 
 
@@ -80,7 +82,7 @@ async def _asks_only_once(
 
     async def once(request: Any) -> Any:
         if asked:
-            raise Refused(ErrorCode.TRANSACTION_ABORTABLE, "a transaction of the producer has ended here meanwhile")
+            raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, "a transaction of the producer has ended here meanwhile")
         asked.append(request)
         return await join(request)
 
@@ -97,22 +99,22 @@ TXN_COORDINATOR: dict[str, Bug] = {
         "KIP-664",
     ),
     "txn_answered_early": Bug(
-        put(HostedTransactions, "_reply", _tells_at_once),
+        put(TransactionCoordinatorContext, "_reply", _tells_at_once),
         "A commit is answered after the decision is committed",
         "KIP-98",
     ),
     "deposed_txn_coordinator_acks": Bug(
-        put(Pending, "lost", _tells_all_the_same),
+        put(DeferredResponses, "lost", _tells_all_the_same),
         "A deposed coordinator confirms no commit",
         "KIP-98",
     ),
     "prepare_forgotten": Bug(
-        put(HostedTransactions, "load", _forgets_what_was_decided),
+        put(TransactionCoordinatorContext, "load", _forgets_what_was_decided),
         "A new coordinator ends the transactions that were decided",
         "KIP-98",
     ),
     "prepare_aborted_at_load": Bug(
-        put(HostedTransactions, "load", _turns_commits_round),
+        put(TransactionCoordinatorContext, "load", _turns_commits_round),
         "A new coordinator commits what was to be committed",
         "KIP-98",
     ),
@@ -132,7 +134,7 @@ TXN_COORDINATOR: dict[str, Bug] = {
         "KIP-890",
     ),
     "late_end_accepted": Bug(
-        put(LateEnds, "is_late", lambda ends, transactional_id, caller: False),
+        put(EndTxnFence, "is_late", lambda ends, transactional_id, caller: False),
         "A late request of the old protocol to end a transaction does not end the next one",
         "Jepsen on Bufstream 0.1.0",
     ),
@@ -142,7 +144,7 @@ TXN_COORDINATOR: dict[str, Bug] = {
         "KAFKA-20310",
     ),
     "no_verification": Bug(
-        put(TransactionGate, "admit", _lets_all_pass),
+        put(TransactionVerifier, "admit", _lets_all_pass),
         "A partition gets records of a transaction once the coordinator has it in the transaction",
         "KIP-890",
     ),

@@ -5,9 +5,9 @@ from typing import Any
 import msgspec
 
 from ottla.broker.group.group_table import GroupTable
-from ottla.broker.group.offsets import Offsets
+from ottla.broker.group.offsets import OffsetMetadataManager
 from ottla.broker.group.pending_offsets import PendingOffsets
-from ottla.broker.group.shard import Shard
+from ottla.broker.group.shard import GroupCoordinatorShard
 
 from ..base import Bug, put
 
@@ -24,11 +24,13 @@ def _drops_committed_offsets(
     return end(pending, producer_id, commits=False)
 
 
-def _counts_at_once(offsets: Offsets, record: Any, *, replay: Any = Offsets.replay) -> None:
+def _counts_at_once(offsets: OffsetMetadataManager, record: Any, *, replay: Any = OffsetMetadataManager.replay) -> None:
     replay(offsets, msgspec.structs.replace(record, producer=None))
 
 
-def _later_markers_win(offsets: Offsets, record: Any, *, replay: Any = Offsets.replay) -> None:
+def _later_markers_win(
+    offsets: OffsetMetadataManager, record: Any, *, replay: Any = OffsetMetadataManager.replay
+) -> None:
     pending = offsets.pending
     if record.producer is None:
         offsets.pending = PendingOffsets()
@@ -46,14 +48,16 @@ def _sweeps_them_too(table: GroupTable, *arguments: Any, sweep: Any = GroupTable
         table.offsets.pending = pending
 
 
-def _admits_transactions(shard: Shard, request: Any, now_s: float, *, check: Any = Shard._check_commit) -> None:
+def _admits_transactions(
+    shard: GroupCoordinatorShard, request: Any, now_s: float, *, check: Any = GroupCoordinatorShard._check_commit
+) -> None:
     if request.transaction is None:
         check(shard, request, now_s)
 
 
 TXN_GROUPS: dict[str, Bug] = {
     "pending_offsets_visible": Bug(
-        put(Offsets, "replay", _counts_at_once),
+        put(OffsetMetadataManager, "replay", _counts_at_once),
         "Offsets of an open transaction do not count yet",
         "KIP-98",
     ),
@@ -73,7 +77,7 @@ TXN_GROUPS: dict[str, Bug] = {
         "KIP-447",
     ),
     "marker_order_wins": Bug(
-        put(Offsets, "replay", _later_markers_win),
+        put(OffsetMetadataManager, "replay", _later_markers_win),
         "Of several commits the newest record counts, not the newest decision",
         "KAFKA-5247",
     ),
@@ -83,7 +87,7 @@ TXN_GROUPS: dict[str, Bug] = {
         "Kafka OffsetMetadataManager",
     ),
     "txn_commit_no_generation": Bug(
-        put(Shard, "_check_commit", _admits_transactions),
+        put(GroupCoordinatorShard, "_check_commit", _admits_transactions),
         "A removed member commits no offsets in a transaction",
         "KIP-447",
     ),

@@ -5,7 +5,7 @@ from typing import Any
 from ottla.log.model import Offset
 from ottla.log.partition.log_view import LogView
 from ottla.log.partition.producer_state import ProducerStateManager
-from ottla.log.partition.transactions import Transactions
+from ottla.log.partition.transactions import OpenTransactions
 from ottla.log.segment.txn_index import TxnIndex
 
 from ..base import Bug, put
@@ -15,7 +15,7 @@ def _reads_one_more(view: LogView, high_watermark: Offset, *, stable: Any = LogV
     return min(high_watermark, Offset(stable(view, high_watermark) + 1))
 
 
-def _only_open_ones(transactions: Transactions, high_watermark: Offset) -> Offset | None:
+def _only_open_ones(transactions: OpenTransactions, high_watermark: Offset) -> Offset | None:
     return next(iter(transactions.open.values()), None)
 
 
@@ -50,7 +50,7 @@ def _expires_open_ones_too(
     producers: ProducerStateManager, now_ms: int, *, expire: Any = ProducerStateManager.expire
 ) -> None:
     known, transactions = set(producers._producers), producers.transactions
-    producers.transactions = Transactions()
+    producers.transactions = OpenTransactions()
     try:
         expire(producers, now_ms)
     finally:
@@ -70,7 +70,7 @@ TXN_LOG: dict[str, Bug] = {
         "Redpanda issue 3036",
     ),
     "lso_ignores_high_watermark": Bug(
-        put(Transactions, "first_unstable", _only_open_ones),
+        put(OpenTransactions, "first_unstable", _only_open_ones),
         "A transaction is stable when its marker is committed",
         "KIP-98",
     ),

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from ottla.broker.txn.marker_sender import MarkerSender
-from ottla.broker.txn.records import Transaction
+from ottla.broker.txn.records import TransactionMetadata
 from ottla.log.errors import InvalidProducerEpoch
 from ottla.log.model import Offset, TopicPartition
 from ottla.log.partition.log_view import LogView
@@ -18,7 +18,7 @@ from ..base import Bug, put
 async def _tells_each_leader_once(
     sender: MarkerSender,
     name: str,
-    transaction: Transaction,
+    transaction: TransactionMetadata,
     epoch: int,
     leads: Any,
     *,

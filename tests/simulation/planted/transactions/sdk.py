@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ottla.client.consume import fetch_exchange
-from ottla.client.produce.open_transaction import OpenTransaction
+from ottla.client.produce.open_transaction import CurrentTransaction
 from ottla.client.produce.transactional_id import TransactionalId
 from ottla.client.transaction import Transaction
 
@@ -30,7 +30,7 @@ class _EndsAtAnyMarker:
         return not self._has_marker and self._is_aborted(batch, aborted)
 
 
-def _overlooks(opened: OpenTransaction, cause: BaseException, *, fail: Any = OpenTransaction.fail) -> Any:
+def _overlooks(opened: CurrentTransaction, cause: BaseException, *, fail: Any = CurrentTransaction.fail) -> Any:
     failure = fail(opened, cause)
     opened.failure = None
     return failure
@@ -66,7 +66,7 @@ TXN_SDK: dict[str, Bug] = {
         "librdkafka issue 3369",
     ),
     "sdk_commits_after_failed_send": Bug(
-        put(OpenTransaction, "fail", _overlooks),
+        put(CurrentTransaction, "fail", _overlooks),
         "A transaction with a failed send is not committed",
         "KIP-98",
     ),

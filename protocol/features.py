@@ -1,0 +1,48 @@
+"""The table of feature levels: the level of the cluster from which on each feature is used.
+
+A feature level is what all members of a cluster understand, like Kafka's ``metadata.version``. During an upgrade, nodes
+use nothing that the older release would not know. The levels of the quorum's commands are beside those, in
+raft/metadata/feature_levels.py. docs/contributing.md says how to add a feature.
+"""
+
+# --- level 2 ---------------------------------------------------------------------------------------------------------
+
+TRANSACTIONS_LEVEL = 2
+SHARE_GROUPS_LEVEL = 2
+STREAMS_GROUPS_LEVEL = 2
+SCHEMA_REGISTRY_LEVEL = 2
+CONFIG_TABLES_LEVEL = 2
+"""Topics and brokers have the configs of the second table, and AlterConfigs/2 changes them."""
+NODE_REQUESTS_LEVEL = 2
+"""All nodes know the requests for each other's metrics and clients."""
+DIRECTORY_MOVES_LEVEL = 2
+"""A release of level 1 would take the two directories of an interrupted move for two logs."""
+REPLICA_RETURN_LEVEL = 2
+"""A damaged replica can return without a restart of its node."""
+RETIRE_NODE_LEVEL = 2
+"""The cluster can forget a node."""
+VOTER_CHANGES_LEVEL = 2
+"""Older releases vote by the founders, whatever the log says. So the voters stay as they are below this level."""
+UNSAFE_RECOVERY_LEVEL = 2
+"""Older releases would start on the directory and follow the old quorum."""
+
+# --- level 3 ---------------------------------------------------------------------------------------------------------
+
+CANONICAL_CONFIGS_LEVEL = 3
+"""Configs are stored in canonical form, by the newest versions of the commands and the third table."""
+READ_INDEX_LEVEL = 3
+"""Older releases end a stream that brings a ReadIndexRequest."""
+NEGATIVE_OFFSETS_LEVEL = 3
+"""Negative committed offsets are stored. Older nodes would give them to the SDK as positions."""
+OWN_PASSWORD_LEVEL = 3
+"""Users may change their own passwords."""
+EVENT_ID_STATES_LEVEL = 3
+"""The ids of server-sent events have the form that older nodes cannot read."""
+REPLACED_LOGS_LEVEL = 3
+"""Log directories record which damaged logs were replaced."""
+SCHEMA_OWNERS_LEVEL = 3
+"""Every node that leads the registry knows the request for the owners of a schema."""
+SCHEMA_DRY_RUN_LEVEL = 3
+"""Every node that leads the registry knows dry runs."""
+LENIENT_SCHEMAS_LEVEL = 3
+"""The registry stores schemas that a node of level 2 could not parse."""
